@@ -20,17 +20,15 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AdminMail, Body, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
-use crate::sorted::SortedMap;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
 use branches::Question;
 use declare::AwaitingQueue;
 use forced::Forced;
 use messages::Insertion;
-use packhorse_model::{QueueId, ShardId};
+use packhorse_model::{QueueId, ShardId, SortedMap};
 use packhorse_txn::Act;
 use scan::Reading;
-use std::collections::BTreeMap;
 
 /// Commands that take more than one step. Keys are command ids unless stated otherwise.
 #[derive(Debug, Default)]
@@ -44,7 +42,7 @@ pub(crate) struct Admin {
     readings: SortedMap<u64, Reading>,
     insertions: SortedMap<u64, Insertion>,
     /// Decisions that the home has not answered, by question number.
-    questions: BTreeMap<u32, Question>,
+    questions: SortedMap<u32, Question>,
     last_question: u32,
     stopping: bool,
 }
@@ -56,7 +54,7 @@ impl Admin {
     }
 
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
-        for (id, (_, command)) in self.deletions.extract_if(|_, (queue, _)| !queues.has_record_in_flight(*queue)) {
+        for (id, (_, command)) in self.deletions.extract_if(.., |_, (queue, _)| !queues.has_record_in_flight(*queue)) {
             cx.outbox.post(CommandStep::Run(command).of(id));
         }
     }
@@ -68,7 +66,7 @@ impl Admin {
         let questions = take(&mut self.questions).into_values();
         let decisions = questions.filter(|asked| !matches!(asked.act, Act::Force(_))).map(|asked| asked.id);
         let waiting = Vec::from_iter(take(&mut self.deletions).keys().chain(take(&mut self.forced).keys()).copied());
-        let purges = self.emptying.iter().filter_map(|&(id, queue)| {
+        let purges = self.emptying.iter().filter_map(|(&id, &queue)| {
             queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?.map(|purged| (id, purged))
         });
         for (id, purged) in purges.collect::<Vec<_>>() {

@@ -26,9 +26,8 @@ pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, Sur
 pub use topics::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use transactions::{By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport};
 
-use crate::sorted::sort_by;
 use packhorse_access::Principal;
-use packhorse_model::{AddressRule, QueueId, QueueLimits, QueueSettings, TxnId, Xid};
+use packhorse_model::{AddressRule, QueueId, QueueLimits, QueueSettings, TxnId, Xid, sort_by};
 use packhorse_queue::{Discards, Limit};
 use packhorse_store::StoreStatus;
 use packhorse_txn::state::State;

@@ -32,7 +32,6 @@ use crate::command::Traffic;
 use crate::context::Context;
 use crate::mail::{AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::{QueueSet, Subscriptions};
-use crate::sorted::SortedMap;
 use crate::storage::{Due, Pressure};
 use crate::topology::Topology;
 use agenda::Agenda;
@@ -40,11 +39,10 @@ use forwarders::Forwarders;
 use inlet::Inlet;
 use outlet::Outlets;
 use packhorse_lane::wire::{Conflict, Credit, Terms};
-use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId};
+use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId, SortedMap, SortedSet};
 use packhorse_queue::Queue;
 use packhorse_store::{LaneOp, Op, RecoveredLane};
 use station::Station;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topics::TopicExchange;
 
@@ -60,7 +58,7 @@ const STREAM_WINDOW_BYTES: u64 = 4 << 20;
 pub(crate) struct Lanes {
     /// The incoming streams of this shard's connections.
     inlets: SortedMap<SessionRef, Inlet>,
-    stations: BTreeMap<QueueId, Box<Station>>,
+    stations: SortedMap<QueueId, Box<Station>>,
     shared: Shared,
     topics: TopicExchange,
     pressure: Pressure,
@@ -78,7 +76,7 @@ struct Shared {
     /// The bridges whose queues a drain leaves here.
     retaining: Arc<[Terms]>,
     /// Queues whose credit is withheld because of the store.
-    starved: BTreeSet<QueueId>,
+    starved: SortedSet<QueueId>,
     /// The totals of lanes that no longer exist.
     retired: SortedMap<Arc<Label>, Traffic>,
 }
@@ -161,7 +159,7 @@ struct Meter {
 impl Meter {
     fn retire(&self, env: &mut Env<'_>) {
         if let Some(label) = self.label.clone().filter(|_| self.totals != Traffic::default()) {
-            env.shared.retired.get_or_default(label).add(&self.totals);
+            env.shared.retired.entry(label).or_default().add(&self.totals);
         }
     }
 }

@@ -24,7 +24,6 @@ mod publish;
 mod queues;
 mod session;
 mod shard;
-mod sorted;
 mod storage;
 mod topology;
 mod transactions;

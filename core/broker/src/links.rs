@@ -63,8 +63,7 @@ use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
-use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet};
 use std::sync::Arc;
 use temporary::Temporaries;
 
@@ -94,21 +93,21 @@ pub(crate) enum Event {
 /// What a shard knows about links beyond the values that front ends store.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    opening: BTreeMap<LinkRef, Opening>,
-    grants: BTreeMap<LinkRef, Grant>,
+    opening: SortedMap<LinkRef, Opening>,
+    grants: SortedMap<LinkRef, Grant>,
     /// Open producers by queue, so that a change reaches only that queue's links.
-    producers: BTreeSet<(QueueId, LinkRef)>,
+    producers: SortedSet<(QueueId, LinkRef)>,
     /// Producers whose credit is withheld because of the store.
-    starved: BTreeSet<LinkRef>,
+    starved: SortedSet<LinkRef>,
     pauses: Pauses,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
-    orphans: BTreeMap<LinkRef, Producer>,
+    orphans: SortedMap<LinkRef, Producer>,
     directory: DirectoryWatch,
     whole_reads: large::WholeReads,
-    client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
+    client_sessions: SortedSet<(ClientSession, ConnectionId)>,
     ordered_sessions: ack_modes::OrderedSessions,
     /// Registry only.
-    client_ids: BTreeMap<Arc<str>, client_ids::Rivals>,
+    client_ids: SortedMap<Arc<str>, client_ids::Rivals>,
     temporaries: Temporaries,
 }
 

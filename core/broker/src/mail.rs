@@ -27,12 +27,11 @@ pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, 
 
 use crate::command::{Command, Reply};
 use crate::error::Error;
-use crate::sorted::SortedMap;
 use bytes::Bytes;
 use packhorse_access::{Access, Verdict};
 use packhorse_model::{
     Address, ClientSession, ConnectionId, EntryKey, LargeId, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
-    ShardId, TxnId,
+    ShardId, SortedMap, TxnId,
 };
 use packhorse_store::{Loaded, TxnPart};
 use packhorse_txn::{Audit, Code, Control, ReplyTo, SessionInput};

@@ -18,14 +18,13 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Body, Defined, DialPlan, LanesMail, PeerEvent, PeersMail, SessionRef};
 use crate::options::HostPort;
-use crate::sorted::{SortedMap, SortedSet};
 use bridges::Bridges;
 use connection::{Connection, Stage};
 use dials::{DialKey, Dials};
 use join::Join;
 use packhorse_lane::Lineage;
 use packhorse_lane::wire::Terms;
-use packhorse_model::{BrokerId, Seed};
+use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use records::KnownPeer;
 use std::sync::Arc;
 
@@ -78,7 +77,7 @@ impl Peers {
                 }
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
-            PeersMail::Conflict(peer) => drop(self.conflicts.add(peer)),
+            PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
             PeersMail::BridgeReleased(removal, discarded) => self.on_bridge_released(cx, &removal, discarded),
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
             PeersMail::Surveyed(survey) => self.on_surveyed(cx, *survey),
@@ -126,8 +125,8 @@ impl Peers {
             self.update_connection(cx, session);
         }
         self.compare_bridges(cx);
-        let in_use = SortedSet::of(self.connections.values().filter_map(|c| c.dial.as_ref()));
-        let members = SortedSet::of(self.connections.values().filter_map(|c| c.opened.member));
+        let in_use = SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
+        let members = SortedSet::from_iter(self.connections.values().filter_map(|c| c.opened.member));
         let next_dial = self.dials.connect(cx, |key, broker| {
             in_use.contains(&key) || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
         });
@@ -140,8 +139,8 @@ impl Peers {
     fn report_defined(&mut self, cx: &mut Context) {
         let met = self.known.iter().filter(|(_, peer)| peer.cluster.is_some()).map(|(id, _)| *id);
         let nodes = met.chain(cx.network.other_nodes.iter().map(|node| node.broker));
-        let nodes = SortedSet::of(nodes.filter(|_| cx.network.cluster.is_some()));
-        let defined = Arc::new(Defined { bridges: SortedSet::of(self.bridges.all(cx).keys().cloned()), nodes });
+        let nodes = SortedSet::from_iter(nodes.filter(|_| cx.network.cluster.is_some()));
+        let defined = Arc::new(Defined { bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()), nodes });
         if self.defined.replace(defined.clone()).as_ref() != Some(&defined) {
             cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
         }

@@ -23,15 +23,15 @@ use crate::mail::{
     QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
 };
 use crate::options::Options;
-use crate::sorted::SortedMap;
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
 use packhorse_lane::wire::Advert;
-use packhorse_model::{Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence};
+use packhorse_model::{
+    Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence, SortedMap, SortedSet,
+};
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use subscriptions::Subscriptions;
 
@@ -64,8 +64,8 @@ pub(crate) struct Topology {
     /// How many transient queues this shard has created.
     transient_count: u64,
     /// Registry only: queues whose record is written but that are not in the directory yet.
-    creating: BTreeSet<Address>,
-    waiters: BTreeMap<Address, WaitersByUser>,
+    creating: SortedSet<Address>,
+    waiters: SortedMap<Address, WaitersByUser>,
 }
 
 /// One user may be refused a queue that another may create.
@@ -86,8 +86,8 @@ impl Topology {
             subscriptions: Subscriptions::default(),
             next_id: QueueId(1),
             transient_count: 0,
-            creating: BTreeSet::new(),
-            waiters: BTreeMap::new(),
+            creating: SortedSet::new(),
+            waiters: SortedMap::new(),
         }
     }
 
@@ -130,7 +130,7 @@ impl Topology {
             return Topology::notify(cx, vec![waiter], Err(&error));
         }
         let user = user.user().cloned();
-        let waiters = self.waiters.entry(address.clone()).or_default().get_or_default(user.clone());
+        let waiters = self.waiters.entry(address.clone()).or_default().entry(user.clone()).or_default();
         waiters.push(waiter);
         if waiters.len() == 1 {
             cx.outbox.send(REGISTRY, Body::Topology(TopologyMail::Create { address, from: cx.shard(), user }));
@@ -150,7 +150,7 @@ impl Topology {
         let address = Address::Queue(name);
         let new = self.create(cx, user.user(), &address, Some(own))?;
         let waiters = self.waiters.entry(address).or_default();
-        waiters.get_or_default(user.user().cloned()).push(Waiter::Command(command));
+        waiters.entry(user.user().cloned()).or_default().push(Waiter::Command(command));
         Ok(new)
     }
 

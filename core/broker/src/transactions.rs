@@ -9,11 +9,10 @@ mod sessions;
 use crate::context::Context;
 use crate::mail::{AdminMail, Body, DecidedBy, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
 use crate::queues::QueueSet;
-use packhorse_model::{ConnectionId, QueueId, ShardId, TxnId};
+use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
 use packhorse_txn::{Control, Decision, Effect, Home, Input, NoWork, Part, SessionInput, Turn, Work};
 use sessions::ClientSessions;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The name under which operators ask the home. No connection has this id.
 pub(crate) const OPERATORS: Control = Control { connection: ConnectionId(u64::MAX), number: 0, shard: REGISTRY };
@@ -27,9 +26,9 @@ pub(crate) struct Transactions {
     /// Work for homes on other shards, summed up until anything else is sent to them.
     remote_work: Vec<Work>,
     /// Connections of this shard whose end the homes must learn of.
-    involved: BTreeSet<ConnectionId>,
+    involved: SortedSet<ConnectionId>,
     /// Connections that hold deliveries until a branch is decided.
-    watchers: BTreeMap<TxnId, Vec<(Control, TxnHandle)>>,
+    watchers: SortedMap<TxnId, Vec<(Control, TxnHandle)>>,
     /// Reused buffer for the home's effects.
     effects: Vec<Effect<TxnPart>>,
 }
@@ -42,8 +41,8 @@ impl Transactions {
             sessions: ClientSessions::new(broker),
             unflushed: None,
             remote_work: Vec::new(),
-            involved: BTreeSet::new(),
-            watchers: BTreeMap::new(),
+            involved: SortedSet::new(),
+            watchers: SortedMap::new(),
             effects: Vec::new(),
         }
     }

@@ -61,7 +61,7 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
-        for (interrupted, _) in self.admin.emptying.extract_if(|_, source| *source == queue) {
+        for (interrupted, _) in self.admin.emptying.extract_if(.., |_, source| *source == queue) {
             let detail = match self.queues.operator(self.cx).end_move(interrupted) {
                 Some(progress) => format!("the queue was deleted after {} of its messages were moved", progress.moved),
                 None => {

@@ -2,10 +2,9 @@
 
 use super::{Executor, Step, not_found};
 use crate::command::{Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice};
-use crate::sorted::SortedMap;
 use crate::storage::Client;
 use bytes::Bytes;
-use packhorse_model::{Content, LargeId, Sequence};
+use packhorse_model::{Content, LargeId, Sequence, SortedMap};
 use packhorse_queue::{EntryView, Queue};
 use packhorse_store::Loaded;
 
@@ -158,7 +157,7 @@ impl Executor<'_> {
 
     /// Asks for the next missing content, or replies if there is none.
     fn read_next(&mut self, id: u64, reading: Reading) -> Step {
-        if let Some(&(from, level)) = reading.bodies.first() {
+        if let Some((&from, &level)) = reading.bodies.first_key_value() {
             let count = reading.bodies.values().filter(|other| **other == level).count();
             self.cx.storage.peek(id, reading.slice.queue.id, level, from, count as u32);
         } else if let Some(FileRead { file, wanted, bytes, .. }) = reading.files.last() {

@@ -1,8 +1,7 @@
 //! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer stays small.
 
 use super::Counters;
-use crate::sorted::sort_by;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, sort_by};
 use packhorse_queue::{Latency, MatchingStats};
 
 /// Age from which a ready or unacknowledged message counts as waiting, in milliseconds.

@@ -5,8 +5,7 @@
 use super::Context;
 use crate::io::Level;
 use crate::outbox::Outbox;
-use crate::sorted::SortedMap;
-use packhorse_model::{QueueName, Reason};
+use packhorse_model::{QueueName, Reason, SortedMap};
 use packhorse_queue::{DiscardReason, Discards, Queue};
 
 const INTERVAL_US: u64 = 10_000_000;
@@ -69,7 +68,7 @@ impl Context {
         }
         let mut key = (queue.cloned(), notice);
         let max_named = if notice.is_routine() { MAX_NAMED / 2 } else { MAX_NAMED };
-        if self.notices.counters.len() >= max_named && !self.notices.counters.contains(&key) {
+        if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
             key.0 = None;
         }
         if let Some(counter) = self.notices.counters.get_mut(&key) {

@@ -7,8 +7,7 @@ use crate::command::Alarm;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Body, FrontendMail, LinkName, LinkRef, OpenStep, REGISTRY};
 use crate::outbox::Outbox;
-use packhorse_model::ShardId;
-use std::collections::BTreeMap;
+use packhorse_model::{ShardId, SortedMap};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -25,8 +24,8 @@ struct Claim {
 #[derive(Debug, Default)]
 pub(crate) struct LinkNames {
     all_shards: u64,
-    holders: BTreeMap<Arc<LinkName>, LinkRef>,
-    claims: BTreeMap<LinkRef, Claim>,
+    holders: SortedMap<Arc<LinkName>, LinkRef>,
+    claims: SortedMap<LinkRef, Claim>,
     takeovers: Takeovers,
 }
 

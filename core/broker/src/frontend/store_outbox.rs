@@ -6,8 +6,9 @@ use crate::command::NewMessage;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Destination, Event, LinkSpec, Producer, Publish, Published, TxnWork};
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Principal, REGISTRY, STORE_OUTBOX};
+use packhorse_model::SortedMap;
 use packhorse_store::{OutboxEvent, OutboxRequest, OutboxRow, Store};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 enum State {
@@ -32,8 +33,8 @@ struct Feed {
 
 #[derive(Default)]
 pub(crate) struct StoreOutbox {
-    feeds: BTreeMap<LinkRef, Feed>,
-    links: BTreeMap<Arc<str>, LinkRef>,
+    feeds: SortedMap<LinkRef, Feed>,
+    links: SortedMap<Arc<str>, LinkRef>,
     last_generation: u32,
     requests: VecDeque<(Arc<str>, OutboxRequest)>,
     stopped: bool,

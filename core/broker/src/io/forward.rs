@@ -5,8 +5,7 @@
 use super::Mail;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, LinksMail, TxnAnswer};
-use crate::sorted::sort_by;
-use packhorse_model::{BrokerId, Xid};
+use packhorse_model::{BrokerId, Xid, sort_by};
 use packhorse_txn::{Code, Page, Reply, ReplyTo, TxStatus};
 use std::sync::Arc;
 

@@ -1,13 +1,13 @@
 //! Queues that wait for a visit, now or at some time.
 
-use packhorse_model::QueueId;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use packhorse_model::{QueueId, SortedMap, SortedSet};
+use std::collections::VecDeque;
 
 /// A FIFO in which each queue is at most once.
 #[derive(Debug, Default)]
 pub(super) struct Line {
     order: VecDeque<QueueId>,
-    members: BTreeSet<QueueId>,
+    members: SortedSet<QueueId>,
 }
 
 impl Line {
@@ -30,8 +30,8 @@ impl Line {
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     due: Line,
-    timers: BTreeSet<(u64, QueueId)>,
-    timer_of: BTreeMap<QueueId, u64>,
+    timers: SortedSet<(u64, QueueId)>,
+    timer_of: SortedMap<QueueId, u64>,
 }
 
 impl Agenda {

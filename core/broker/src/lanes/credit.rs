@@ -6,10 +6,9 @@ use super::inlet::relays;
 use super::pairing::Pairing;
 use super::station::Station;
 use crate::queues::{POLL_WAIT_MS, capacity_for_peers};
-use crate::sorted::sort_by;
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{LaneRefusal, Shortage};
-use packhorse_model::QueueName;
+use packhorse_model::{QueueName, sort_by};
 
 /// How often a waiting poll is looked at again, for its timeouts.
 const POLL_CHECK_MS: u64 = 100;

@@ -8,14 +8,12 @@ use super::{Env, Host};
 use crate::context::Context;
 use crate::mail::{Binding, Session};
 use crate::queues::QueueSet;
-use crate::sorted::SortedSet;
 use packhorse_lane::wire::{Audience, Terms, Wire};
-use packhorse_model::{BrokerId, Pattern, QueueId, QueueName};
+use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_queue::{DiscardReason, Queue};
 use packhorse_routing::Names;
 use packhorse_selector::Selector;
 use packhorse_store::{Meta, MetaKind};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +71,11 @@ impl Forwarder {
 
 #[derive(Debug, Default)]
 pub(super) struct Forwarders {
-    by_id: BTreeMap<QueueId, Forwarder>,
-    by_topic: BTreeMap<QueueName, BTreeMap<Audience, QueueId>>,
+    by_id: SortedMap<QueueId, Forwarder>,
+    by_topic: SortedMap<QueueName, SortedMap<Audience, QueueId>>,
     topics: Names<QueueId>,
     /// When to look again at forwarders that were unused, in monotonic milliseconds.
-    deadlines: BTreeSet<(u64, QueueId)>,
+    deadlines: SortedSet<(u64, QueueId)>,
 }
 
 impl Forwarders {
@@ -173,9 +171,9 @@ impl Forwarders {
         local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
         let mut ways = interests.ways(cx, topic, &|_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys = SortedSet::of(queues.topics().bindings_of(topic).filter_map(Binding::digest));
+        let keys = SortedSet::from_iter(queues.topics().bindings_of(topic).filter_map(Binding::digest));
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
-        let mut local = SortedSet::of(local.into_iter().chain(also_here.map(|(audience, _)| *audience)));
+        let mut local = SortedSet::from_iter(local.into_iter().chain(also_here.map(|(audience, _)| *audience)));
         ways.retain(|audience, _| !local.contains(audience));
         self.follow_renamed_clusters(queues, topic, &mut local, &mut ways);
         let source =
@@ -228,7 +226,7 @@ impl Forwarders {
         queues: &QueueSet,
         topic: &QueueName,
         local: &mut SortedSet<Audience>,
-        ways: &mut BTreeMap<Audience, Way<'_>>,
+        ways: &mut SortedMap<Audience, Way<'_>>,
     ) {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let Some(key) = key_of(old).filter(|_| !ways.contains_key(&old) && !local.contains(&old)) else { continue };
@@ -236,7 +234,7 @@ impl Forwarders {
             if next_hop.is_none()
                 && queues.topics().bindings_of(topic).any(|it| it.is_durable() && it.digest() == Some(key))
             {
-                local.add(old);
+                local.insert(old);
                 continue;
             }
             let is_same = |(new, way): &(&Audience, &Way<'_>)| {
@@ -259,8 +257,8 @@ fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
 
 /// Returns `None` if the audience gets every message.
 fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
-    let distinct = SortedSet::of(way.selectors.iter().copied());
-    distinct.keys().map(|text| Selector::parse((*text)?).ok().map(Arc::new)).collect()
+    let distinct = SortedSet::from_iter(way.selectors.iter().copied());
+    distinct.iter().map(|text| Selector::parse((*text)?).ok().map(Arc::new)).collect()
 }
 
 impl Env<'_> {

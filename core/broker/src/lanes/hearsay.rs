@@ -10,10 +10,9 @@ use super::{Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_lane::wire::{Interest, TopicFrame, Wire};
-use packhorse_model::{BrokerId, Pattern, QueueName};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet};
 use packhorse_store::OtherNode;
 
 /// Limit on the names in one frame.
@@ -47,7 +46,7 @@ impl Hearsay {
 
     pub(super) fn abandon(&mut self, node: BrokerId) {
         self.pending.remove(&node);
-        self.abandoned.add(node);
+        self.abandoned.insert(node);
     }
 
     /// Returns whether interests were added.
@@ -59,7 +58,7 @@ impl Hearsay {
         list: Vec<Interest>,
         from: Informant,
     ) -> bool {
-        if self.reporting.contains(&node) {
+        if self.reporting.contains_key(&node) {
             self.pending.insert(node, (list, from));
             return false;
         }
@@ -74,7 +73,7 @@ impl Hearsay {
 
     pub(super) fn end_sessions(&mut self, cx: &mut Context, known: &mut Interests, is_up: impl Fn(SessionRef) -> bool) {
         self.exchanges.retain(|session, _| is_up(*session));
-        for (node, _) in self.reporting.extract_if(|_, session| !is_up(*session)) {
+        for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
             let (list, from) = self.pending.remove(&node).unwrap_or_default();
             known.add(cx, node, list, from);
         }
@@ -82,10 +81,10 @@ impl Hearsay {
 
     /// Tells a node what has changed about the other nodes, and about the queues of virtual topics.
     pub(super) fn send(&mut self, outlets: &mut Outlets, to: &Session, known: &Interests, queues: &QueueSet) {
-        let exchange = self.exchanges.get_or_default(to.id);
+        let exchange = self.exchanges.entry(to.id).or_default();
         let former = exchange.sent.keys().map(|node| (*node, Vec::new()));
         let current = known.durable_of_nodes().filter(|(node, list)| *node != to.peer() && !list.is_empty());
-        for (node, interests) in SortedMap::from_iter(former.chain(current)).into_entries() {
+        for (node, interests) in SortedMap::from_iter(former.chain(current)) {
             let hash = stable_hash(&interests.encode());
             if exchange.sent.insert(node, hash) != Some(hash) {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
@@ -111,8 +110,8 @@ impl Hearsay {
         from: &Session,
         names: Vec<QueueName>,
     ) {
-        let known = &mut self.exchanges.get_or_default(from.id).received_queues;
-        let old = std::mem::replace(known, SortedSet::of(names));
+        let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
+        let old = std::mem::replace(known, SortedSet::from_iter(names));
         known.difference(&old).for_each(|name| require_virtual_queue(cx, topology, name.as_str()));
     }
 }
@@ -135,7 +134,7 @@ impl Lanes {
         topics.interests.untracked.remove_stored();
         for node in network.other_nodes.iter().filter(|_| cx.shard() == REGISTRY).collect::<Vec<_>>() {
             topics.hearsay.learn_stored(cx, &mut topics.interests, node);
-            if !topics.hearsay.reporting.contains(&node.broker) {
+            if !topics.hearsay.reporting.contains_key(&node.broker) {
                 node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
             }
         }

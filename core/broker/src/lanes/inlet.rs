@@ -7,11 +7,10 @@ use crate::command::Stall;
 use crate::context::Context;
 use crate::mail::{Body, LanesMail, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::sorted::SortedMap;
 use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState, ToTarget};
-use packhorse_model::{Address, QueueId, QueueKind, ShardId};
+use packhorse_model::{Address, QueueId, QueueKind, ShardId, SortedMap};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -48,7 +47,7 @@ impl Lanes {
     }
 
     pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, mut bytes: Vec<u8>) {
-        let inlet = self.inlets.get_or_default(id);
+        let inlet = self.inlets.entry(id).or_default();
         if inlet.failed {
             return;
         }
@@ -58,7 +57,7 @@ impl Lanes {
         }
         let mut rest = &bytes[..];
         let result = self.split(host, id, &mut rest);
-        let inlet = self.inlets.get_or_default(id);
+        let inlet = self.inlets.entry(id).or_default();
         inlet.partial = if rest.len() == bytes.len() { bytes } else { rest.to_vec() };
         if let Err(malformed) = result {
             inlet.failed = true;
@@ -81,17 +80,17 @@ impl Lanes {
             match (frame, &session) {
                 (Frame::Control(control), _) => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
                 (Frame::Ready, _) => {
-                    self.inlets.get_or_default(id).peer_is_ready = true;
+                    self.inlets.entry(id).or_default().peer_is_ready = true;
                     self.try_start(cx, queues, id);
                     session = self.shared.outlets.session(id).cloned();
                 }
                 (_, None) => return Err(Malformed("handshake before it")),
                 (Frame::Refresh, _) => cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
                 (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => self.on_topic_frame(host, from, frame),
-                (Frame::Topic(_), _) => forwarded.get_or_default(REGISTRY).extend_from_slice(bytes),
+                (Frame::Topic(_), _) => forwarded.entry(REGISTRY).or_default().extend_from_slice(bytes),
                 (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
                     (Some(queue), _) if !cx.owns(queue) => {
-                        forwarded.get_or_default(cx.outbox.owner(queue)).extend_from_slice(bytes)
+                        forwarded.entry(cx.outbox.owner(queue)).or_default().extend_from_slice(bytes)
                     }
                     (None, Frame::Advert(advert)) if advert.kind == replies::ADVERT_KIND => {
                         cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::Lookup(id, Box::new(advert))))
@@ -102,7 +101,7 @@ impl Lanes {
             }
         }
         forwarded
-            .into_entries()
+            .into_iter()
             .for_each(|(shard, bytes)| host.cx.outbox.send(shard, Body::Lanes(LanesMail::Frames(id, bytes))));
         Ok(())
     }
@@ -117,7 +116,7 @@ impl Lanes {
             _ => return false,
         };
         let Some(stamp_ms) = Frame::stamp_ms(bytes) else { return false };
-        let transit_ms = self.inlets.get_or_default(id).transit.observe(stamp_ms, cx.now.mono_ms());
+        let transit_ms = self.inlets.entry(id).or_default().transit.observe(stamp_ms, cx.now.mono_ms());
         let Some(head) = head.filter(|_| transit_ms > 0) else { return false };
         *head = aged(*head, transit_ms);
         true

@@ -6,14 +6,12 @@ use super::untracked::{Informant, Untracked};
 use crate::context::Context;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedMap, SortedSet, sort_by};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
-use packhorse_model::{BrokerId, Pattern, QueueName};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet, sort_by};
 use packhorse_routing::subscribes_to;
 use packhorse_store::{Meta, MetaKind};
-use std::collections::BTreeMap;
 
 /// How long non-durable interests outlast their session, and unused forwarders their last use.
 pub(super) const GRACE_MS: u64 = 60_000;
@@ -165,11 +163,11 @@ impl Interests {
         }
         let before = old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
         let (before, after) =
-            (SortedSet::of(before), SortedSet::of(new.interests.iter().map(|it| (Some(from.id), it))));
+            (SortedSet::from_iter(before), SortedSet::from_iter(new.interests.iter().map(|it| (Some(from.id), it))));
         let differing = before.difference(&after).chain(after.difference(&before));
-        let mut changed = SortedSet::of(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
+        let mut changed = SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
         if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
-            changed = SortedSet::of([Pattern::any()]);
+            changed = SortedSet::from_iter([Pattern::any()]);
         }
         if !new.interests.is_empty() {
             self.tables.insert(neighbor, Table { received: new, session: Some(from.id), expires_ms: None });
@@ -187,7 +185,7 @@ impl Interests {
     ) -> bool {
         let neighbor = Neighbor { peer: node, bridge: None, is_local: false };
         let known = self.tables.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
-        let known = SortedSet::of(known.map(subject));
+        let known = SortedSet::from_iter(known.map(subject));
         interests.iter_mut().for_each(|interest| move_to_own_cluster(cx, interest));
         interests.retain(|it| it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it)));
         if interests.is_empty() {
@@ -231,19 +229,19 @@ impl Interests {
 
     /// Returns the other names under which the peer has dialed a bridge with the terms of `session`.
     pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
-        let is_renamed = |(neighbor, Table { received, session: up, .. }): &&(Neighbor, Table)| {
+        let is_renamed = |&(neighbor, Table { received, session: up, .. }): &(&Neighbor, &Table)| {
             let terms = || Terms { bridge: session.terms.bridge.clone(), ..received.terms.clone() };
             let is_dialed = neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
             is_dialed && neighbor.peer == session.peer() && up.is_none() && terms() == session.terms
         };
-        SortedSet::of(self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()))
+        SortedSet::from_iter(self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()))
     }
 
     /// Returns whether any neighbor was forgotten.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
         self.untracked.remove_nodes(&|peer| is_gone(&Neighbor { peer, bridge: None, is_local: false }));
         let before = self.tables.len();
-        for (neighbor, _) in self.tables.extract_if(|neighbor, _| is_gone(neighbor)) {
+        for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);
         }
         self.tables.len() < before
@@ -272,8 +270,8 @@ impl Interests {
         cx: &Context,
         topic: &'a QueueName,
         is_usable: NeighborFilter<'_>,
-    ) -> BTreeMap<Audience, Way<'a>> {
-        let mut ways = BTreeMap::new();
+    ) -> SortedMap<Audience, Way<'a>> {
+        let mut ways = SortedMap::new();
         for (neighbor, table) in
             self.tables.iter().filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
         {

@@ -7,11 +7,9 @@
 use super::agenda::Line;
 use crate::context::Context;
 use crate::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
-use crate::sorted::SortedMap;
 use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
-use packhorse_model::{BrokerId, Planted, QueueId, planted};
+use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted};
 use packhorse_store::Ticket;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it holds none of them.
@@ -31,7 +29,7 @@ pub(super) struct Outlet {
     waiting: Line,
     ending: bool,
     /// While the session ends: the queues that may still have an open lane on it.
-    unfinished: Option<BTreeSet<QueueId>>,
+    unfinished: Option<SortedSet<QueueId>>,
 }
 
 impl Outlet {
@@ -69,7 +67,7 @@ impl Outlets {
 
     /// Returns whether any session was removed.
     pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
-        self.0.extract_if(|_, outlet| is_gone(&outlet.session)).count() > 0
+        self.0.extract_if(.., |_, outlet| is_gone(&outlet.session)).count() > 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -122,7 +120,7 @@ impl Outlets {
             return cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
         };
         outlet.ending = true;
-        outlet.unfinished.insert(BTreeSet::new()).extend(queues);
+        outlet.unfinished.insert(SortedSet::new()).extend(queues.copied());
     }
 
     /// Notes which of the ending sessions a queue is done with.
@@ -143,7 +141,7 @@ impl Outlets {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_quiet = |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(BTreeSet::is_empty);
+        let is_quiet = |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty);
         self.0.values().any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
     }
 

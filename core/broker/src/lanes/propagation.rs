@@ -8,8 +8,8 @@ use super::outlet::Outlets;
 use crate::context::Context;
 use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedMap, SortedSet};
 use packhorse_lane::wire::TopicFrame;
+use packhorse_model::{SortedMap, SortedSet};
 use std::collections::VecDeque;
 
 /// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
@@ -74,7 +74,7 @@ impl<T> Waiters<T> {
         // Two waiters in a row never leave out the same session.
         let is_needed = |node: &Session| self.queue.iter().rev().take(2).any(|waiter| self.awaits(waiter, node));
         for id in outlets.sessions().filter(|node| is_needed(node)).map(|node| node.id).collect::<Vec<_>>() {
-            let progress = self.sessions.get_or_default(id);
+            let progress = self.sessions.entry(id).or_default();
             if progress.asked.is_none() {
                 progress.asked = Some(self.last_number);
                 outlets.send_topic(id, TopicFrame::Sync { relay });
@@ -116,7 +116,7 @@ impl Propagation {
         self.own.sessions.retain(|session, _| is_up(*session));
         self.relayed.sessions.retain(|session, _| is_up(*session));
         self.relayed.queue.retain(|waiter| is_up(waiter.reply));
-        self.received.retain(|(session, _), _| is_up(*session));
+        self.received.retain(|(session, _)| is_up(*session));
     }
 
     pub(super) fn hold(&mut self, cx: &mut Context, queues: &QueueSet, acknowledgement: Box<Acknowledgement>) {
@@ -137,7 +137,7 @@ impl Propagation {
 
     /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames have asked for.
     pub(super) fn on_sync(&mut self, cx: &mut Context, from: SessionRef, relay: bool) {
-        if self.received.add((from, relay)) {
+        if self.received.insert((from, relay)) {
             cx.outbox.post(Body::Lanes(LanesMail::SyncReceived { from, relay }));
         }
     }

@@ -9,10 +9,9 @@ use crate::command::{Alarm, LaneFilter, LaneReport, LinkState, Stall, Traffic};
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedMap, sort_by};
 use packhorse_lane::wire::{Conflict, LaneRefusal, MessageRefusal, Shortage};
 use packhorse_lane::{Phase, Tag};
-use packhorse_model::{BrokerId, LaneId, QueueId, QueueKind};
+use packhorse_model::{BrokerId, LaneId, QueueId, QueueKind, SortedMap, sort_by};
 use packhorse_queue::Queue;
 use std::sync::Arc;
 
@@ -289,10 +288,10 @@ impl Lanes {
                 (outgoing + station.incoming.iter().filter(|lane| lane.target.is_open()).count()) as u64;
         }
         for (label, totals) in self.shared.retired.iter() {
-            survey.sums.get_or_default(label.clone()).0.add(totals);
+            survey.sums.entry(label.clone()).or_default().0.add(totals);
         }
         for (_, name, mut row) in self.rows(cx, queues, QueueId(0)) {
-            let (traffic, first) = survey.sums.get_or_default(row.label(&survey.labels));
+            let (traffic, first) = survey.sums.entry(row.label(&survey.labels)).or_default();
             // The bridge or node reports its own connection, which may lead to the peer's replacement by now.
             if row.report.state == LinkState::Connecting {
                 row.report.traffic.backlog = 0;

@@ -5,9 +5,8 @@ use crate::options::LaneOptions;
 use bytes::Bytes;
 use packhorse_lane::Route;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, Origin, Sequence};
+use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
 use packhorse_queue::LaneCursor;
-use std::collections::BTreeSet;
 
 /// How long a queue must be idle before a message moves that has reached its limit of bounces. Each further bounce
 /// doubles the time.
@@ -52,7 +51,7 @@ pub(super) struct Selection {
     rules: Option<Rules>,
     /// The shortest delay among the messages that were passed over.
     shortest_delay_ms: Option<u64>,
-    excluded: BTreeSet<Sequence>,
+    excluded: SortedSet<Sequence>,
     excluded_until_ms: u64,
 }
 

@@ -10,11 +10,9 @@ use crate::command::{Alarm, NetworkReply, Reply, conflict};
 use crate::context::Context;
 use crate::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedSet, sort_by};
 use packhorse_lane::wire::Audience;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, SortedMap, SortedSet, sort_by};
 use packhorse_queue::DiscardReason;
-use std::collections::BTreeMap;
 
 /// Topics that get an alarm of their own.
 const MAX_ALARMS: usize = 10;
@@ -22,7 +20,7 @@ const MAX_ALARMS: usize = 10;
 impl Defined {
     fn has(&self, neighbor: &Neighbor) -> bool {
         match &neighbor.bridge {
-            Some(name) => !neighbor.is_local || self.bridges.get(name.as_str()).is_some(),
+            Some(name) => !neighbor.is_local || self.bridges.contains(name.as_str()),
             None => self.nodes.contains(&neighbor.peer),
         }
     }
@@ -36,7 +34,7 @@ impl Lanes {
         queues: &'a QueueSet,
         is_gone: NeighborFilter<'_>,
     ) -> Vec<Backlog<'a>> {
-        let mut ways = BTreeMap::new();
+        let mut ways = SortedMap::new();
         let is_cut_off = |backlog: &Backlog<'a>| {
             let find = || self.topics.interests.ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor));
             let ways = ways.entry(backlog.topic).or_insert_with(find);
@@ -104,12 +102,12 @@ impl Lanes {
     /// Discards the stranded messages, and stops collecting more for their brokers.
     pub(super) fn discard_stranded(&mut self, cx: &mut Context, queues: &mut QueueSet, command: u64) {
         let stranded = self.stranded(cx, queues);
-        let peers = SortedSet::of(stranded.iter().filter_map(|backlog| backlog.next_hop));
+        let peers = SortedSet::from_iter(stranded.iter().filter_map(|backlog| backlog.next_hop));
         let (ids, messages) = total(&stranded);
         let neighbors = self.topics.interests.neighbors().filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
-        let obsolete = SortedSet::of(neighbors.cloned());
+        let obsolete = SortedSet::from_iter(neighbors.cloned());
         self.topics.interests.forget(cx, &|neighbor| obsolete.contains(neighbor));
-        obsolete.keys().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
+        obsolete.iter().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
         self.discard(cx, queues, ids);
         cx.outbox.post(Body::Peers(PeersMail::Reply(command, Box::new(NetworkReply::Discarded(messages)))));
     }

@@ -7,17 +7,15 @@ use super::{Env, Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::topology::Waiter;
 use packhorse_access::Right;
 use packhorse_lane::wire::{
     Advert, Audience, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
 };
-use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
+use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
 use packhorse_store::{Meta, MetaKind};
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The kind of the adverts by which the queues of one subscription pair within a cluster.
@@ -38,7 +36,7 @@ pub(super) struct TopicExchange {
     /// Sessions of bridges that were removed.
     withdrawn: SortedSet<SessionRef>,
     /// Hashes of subscriptions that are being removed because another node said so, which needs no echo.
-    removing: BTreeSet<u64>,
+    removing: SortedSet<u64>,
     /// The generation of the sessions and permissions that the forwarders were last routed for.
     generation: u64,
     is_outdated: bool,
@@ -95,11 +93,11 @@ impl Lanes {
             return;
         }
         let names = if pattern.has_wildcards() {
-            SortedSet::of(local.sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned())
+            SortedSet::from_iter(local.sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned())
         } else {
-            SortedSet::of([pattern.as_name().clone()])
+            SortedSet::from_iter([pattern.as_name().clone()])
         };
-        for name in names.keys().filter(|name| !name.is_temporary()) {
+        for name in names.iter().filter(|name| !name.is_temporary()) {
             for id in self.shared.forwarders.route(host, &self.topics.interests, name) {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
@@ -128,9 +126,9 @@ impl Lanes {
             topics.hearsay.end_sessions(host.cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
-            topics.withdrawn.retain(|session, _| is_up(*session));
+            topics.withdrawn.retain(|session| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            host.subscriptions().retain_nodes(&SortedSet::of(nodes.map(|node| node.peer())));
+            host.subscriptions().retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
             self.route_topics(host, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -147,7 +145,7 @@ impl Lanes {
         let names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES));
         let outlets = &mut self.shared.outlets;
         for session in outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>() {
-            let sent = topics.sent.get_or_default(session.id);
+            let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
             let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
             // Any other way to the same audience is better than one into a draining node.
@@ -178,7 +176,7 @@ impl Lanes {
     pub(super) fn withdraw_from_bridge(&mut self, cx: &mut Context, name: &str) {
         self.topics.interests.forget(cx, &|neighbor| neighbor.is_bridge(name));
         for session in self.shared.outlets.sessions().filter(|session| Neighbor::of(session).is_bridge(name)) {
-            self.topics.withdrawn.add(session.id);
+            self.topics.withdrawn.insert(session.id);
         }
         self.topics.paused_until_ms = 0;
         self.review();
@@ -200,10 +198,10 @@ impl Lanes {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
                 let mut changed = self.topics.interests.replace(host.cx, from, interests);
                 let is_renamed = self.forget_former_names(host.cx, from);
-                if is_renamed || changed.keys().filter(|pattern| pattern.has_wildcards()).count() > 1 {
-                    changed = SortedSet::of([Pattern::any()]);
+                if is_renamed || changed.iter().filter(|pattern| pattern.has_wildcards()).count() > 1 {
+                    changed = SortedSet::from_iter([Pattern::any()]);
                 }
-                changed.keys().for_each(|pattern| self.route_topics(host, pattern));
+                changed.iter().for_each(|pattern| self.route_topics(host, pattern));
                 if from.is_cluster() {
                     self.topics.hearsay.on_own_list(from);
                 }

@@ -1,8 +1,7 @@
 //! The nodes whose durable subscriptions exceed the limits on hearsay. While there is one, no topic can be routed.
 
 use crate::mail::SessionRef;
-use crate::sorted::SortedMap;
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, SortedMap};
 
 /// Beyond this many entries, only the informant is remembered.
 const MAX_ENTRIES: usize = 4096;
@@ -22,14 +21,14 @@ impl Untracked {
     /// Returns whether the entry is new.
     pub(super) fn insert(&mut self, node: BrokerId, from: Informant) -> bool {
         let informant = from.map(|(id, _)| id);
-        let is_listed = self.0.len() < MAX_ENTRIES || self.0.contains(&(Some(node), informant));
+        let is_listed = self.0.len() < MAX_ENTRIES || self.0.contains_key(&(Some(node), informant));
         let key = (is_listed.then_some(node), informant);
         self.0.insert(key, self.0.get(&key).map_or(from, |earlier| from.max(*earlier))).is_none()
     }
 
     /// Removes nodes that have reported for themselves or were abandoned. Returns whether there were any.
     pub(super) fn remove_nodes(&mut self, is_gone: &dyn Fn(BrokerId) -> bool) -> bool {
-        self.0.extract_if(|(node, _), _| node.is_some_and(is_gone)).count() > 0
+        self.0.extract_if(.., |(node, _), _| node.is_some_and(is_gone)).count() > 0
     }
 
     /// Removes what the database has said. The caller must take in its current list next.
@@ -40,7 +39,7 @@ impl Untracked {
     /// Removes what a node said only on earlier sessions, once it has sent all that it knows on `session`.
     /// Returns whether there was anything.
     pub(super) fn remove_outdated(&mut self, informant: BrokerId, session: SessionRef) -> bool {
-        self.0.extract_if(|_, from| from.is_some_and(|(id, on)| id == informant && on < session)).count() > 0
+        self.0.extract_if(.., |_, from| from.is_some_and(|(id, on)| id == informant && on < session)).count() > 0
     }
 }
 

@@ -5,15 +5,14 @@
 
 use super::{Broker, Links};
 use crate::context::Context;
-use packhorse_model::DuplicateId;
+use packhorse_model::{DuplicateId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
-use std::collections::BTreeMap;
 
 /// Sessions share this many stored values, so none has to be deleted. A displaced session only counts as unknown.
 const SLOTS: u16 = 4096;
 
 /// The sessions that were recovered, and those that this shard has seen since, by slot.
-pub(super) type OrderedSessions = BTreeMap<u16, DuplicateId>;
+pub(super) type OrderedSessions = SortedMap<u16, DuplicateId>;
 
 fn slot(session: DuplicateId) -> u16 {
     u16::from_be_bytes([session.0[0], session.0[1]]) % SLOTS

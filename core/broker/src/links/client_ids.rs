@@ -3,14 +3,14 @@
 use super::{Broker, Links};
 use crate::mail::{Body, ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY};
 use crate::outbox::Outbox;
-use packhorse_model::ConnectionId;
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{ConnectionId, SortedMap};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The connections with one client id. An exclusive holder is the only holder.
 #[derive(Debug, Default)]
 pub(super) struct Rivals {
-    holders: BTreeMap<ConnectionId, ClientIdClaim>,
+    holders: SortedMap<ConnectionId, ClientIdClaim>,
     waiting: VecDeque<ClientIdClaim>,
 }
 

@@ -4,8 +4,7 @@ use super::{Broker, Event};
 use crate::error::Error;
 use crate::mail::{LinkRef, Principal, QueueDefinition};
 use packhorse_access::{Right, Role};
-use packhorse_model::{ConnectionId, Pattern, QueueId, QueueKind, QueueName};
-use std::collections::BTreeMap;
+use packhorse_model::{ConnectionId, Pattern, QueueId, QueueKind, QueueName, SortedMap};
 use std::sync::Arc;
 
 /// A temporary destination of this broker.
@@ -36,10 +35,10 @@ pub(crate) enum Watch<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct DirectoryWatch {
-    of_queues: BTreeMap<ConnectionId, Principal>,
-    of_temporaries: BTreeMap<ConnectionId, Principal>,
+    of_queues: SortedMap<ConnectionId, Principal>,
+    of_temporaries: SortedMap<ConnectionId, Principal>,
     /// The temporary destinations of all shards.
-    temporaries: BTreeMap<QueueId, TemporaryInfo>,
+    temporaries: SortedMap<QueueId, TemporaryInfo>,
 }
 
 impl DirectoryWatch {

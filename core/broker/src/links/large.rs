@@ -3,8 +3,7 @@
 use super::{Broker, LARGE_FROM_BYTES};
 use crate::mail::LinkRef;
 use bytes::Bytes;
-use packhorse_model::{ConnectionId, LargeId};
-use std::collections::BTreeMap;
+use packhorse_model::{ConnectionId, LargeId, SortedMap};
 use std::ops::Range;
 
 /// Reads from sockets and reads from files may each use this fraction of `limits.memory_bytes`.
@@ -16,7 +15,7 @@ pub(super) struct WholeReads {
     /// The bytes that each connection has received of its incomplete messages.
     from_sockets: Vec<(ConnectionId, u64)>,
     /// The length of each browser's message.
-    from_files: BTreeMap<LinkRef, u64>,
+    from_files: SortedMap<LinkRef, u64>,
 }
 
 impl WholeReads {

@@ -9,8 +9,7 @@ use crate::error::Error;
 use crate::io::Level;
 use crate::mail::{Answer, Body, LinkRef, LinksMail, Pause, ProducerSignal, QueuesMail, Request, TxnAnswer, TxnHandle};
 use crate::topology::Route;
-use packhorse_model::{ConnectionId, ShardId};
-use std::collections::BTreeMap;
+use packhorse_model::{ConnectionId, ShardId, SortedMap};
 use std::ops::RangeInclusive;
 
 /// How much a connection may mail to other shards before it waits for them to catch up.
@@ -20,7 +19,7 @@ const MAIL_BYTES: u32 = 256;
 
 /// Why connections are paused, each with a link through which its front end is woken.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(BTreeMap<(ConnectionId, Pause), LinkRef>);
+pub(super) struct Pauses(SortedMap<(ConnectionId, Pause), LinkRef>);
 
 fn all_of(connection: ConnectionId) -> RangeInclusive<(ConnectionId, Pause)> {
     (connection, Pause::Disk)..=(connection, Pause::Shard(ShardId(u16::MAX)))

@@ -8,8 +8,7 @@ use crate::error::Error;
 use crate::mail::{LinkRef, Principal, Request};
 use crate::topology::{Route, Waiter, check_not_service};
 use packhorse_access::Right;
-use packhorse_model::{Address, QueueId};
-use std::collections::BTreeSet;
+use packhorse_model::{Address, QueueId, SortedSet};
 use std::task::Poll;
 
 /// Where one message goes.
@@ -34,7 +33,7 @@ pub(super) struct Relay {
     /// The recipient of the message that is arriving.
     pub(super) next: Option<Recipient>,
     /// The queues with limits that know this link.
-    limited: BTreeSet<QueueId>,
+    limited: SortedSet<QueueId>,
 }
 
 impl Addresses<'_> {

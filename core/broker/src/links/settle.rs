@@ -9,10 +9,9 @@ use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{Receipt, Request, TxnHandle};
 use bytes::Bytes;
-use packhorse_model::{Outcome, TxnId};
+use packhorse_model::{Outcome, SortedMap, TxnId};
 use packhorse_queue::DeliveryKey;
 use packhorse_txn::{Cause, Control, Part};
-use std::collections::BTreeMap;
 
 pub(crate) const RETURN_SEEN: Outcome = Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() };
 
@@ -50,7 +49,7 @@ struct Enlisted {
 #[derive(Debug, Default)]
 pub(super) struct Unsettled {
     keys: slab::Slab<DeliveryKey>,
-    enlisted: BTreeMap<DeliveryId, Enlisted>,
+    enlisted: SortedMap<DeliveryId, Enlisted>,
 }
 
 impl Unsettled {

@@ -4,16 +4,15 @@ use super::{Addresses, Broker};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, LinkRef, Principal, QueuesMail, REGISTRY};
 use packhorse_access::Role;
-use packhorse_model::{ConnectionId, QueueName, ShardId, Temporary};
-use std::collections::BTreeMap;
+use packhorse_model::{ConnectionId, QueueName, ShardId, SortedMap, Temporary};
 use std::sync::Arc;
 
 /// The temporary destinations of this shard's connections.
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
     /// The name of each, the shard that holds it, and the name that its client chose.
-    by_creator: BTreeMap<LinkRef, (QueueName, ShardId, Option<Arc<str>>)>,
-    owners: BTreeMap<QueueName, ConnectionId>,
+    by_creator: SortedMap<LinkRef, (QueueName, ShardId, Option<Arc<str>>)>,
+    owners: SortedMap<QueueName, ConnectionId>,
 }
 
 impl Temporaries {

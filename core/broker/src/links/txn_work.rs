@@ -4,10 +4,9 @@ use super::transact::Question;
 use super::{DeliveryId, XaMode};
 use crate::mail::{LinkRef, Principal, TxnHandle};
 use packhorse_access::Permit;
-use packhorse_model::{ClientSession, Outcome, QueueId, TxnId, Xid};
+use packhorse_model::{ClientSession, Outcome, QueueId, SortedMap, SortedSet, TxnId, Xid};
 use packhorse_queue::{DeliveryKey, OpenWork};
 use packhorse_txn::Control;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A delivery that waits for the end of a transaction.
@@ -44,9 +43,9 @@ struct Association {
     /// Messages of the transaction that wait in producers' backlogs.
     backlog: isize,
     /// Queues with limits that the transaction has sent to without credit.
-    limited: BTreeSet<QueueId>,
+    limited: SortedSet<QueueId>,
     /// Consumers whose credit is for the transaction.
-    acquirers: BTreeSet<LinkRef>,
+    acquirers: SortedSet<LinkRef>,
     deliveries: Vec<TransactedDelivery>,
 }
 
@@ -67,10 +66,10 @@ pub(crate) struct TxnWork {
     pub(super) permit: Option<Permit>,
     pub(super) xa_mode: XaMode,
     client_name: Option<Arc<str>>,
-    associations: BTreeMap<TxnHandle, Association>,
+    associations: SortedMap<TxnHandle, Association>,
     last_handle: u64,
     /// Unanswered requests, by question number.
-    pub(super) questions: BTreeMap<u32, Question>,
+    pub(super) questions: SortedMap<u32, Question>,
     pub(super) last_question: u32,
     pub(super) client_session: Option<ClientSession>,
     /// What the connection has mailed to other shards without credit since they last caught up.
@@ -107,8 +106,8 @@ impl TxnWork {
             has_work: false,
             has_consumed: false,
             backlog: 0,
-            limited: BTreeSet::new(),
-            acquirers: BTreeSet::new(),
+            limited: SortedSet::new(),
+            acquirers: SortedSet::new(),
             deliveries: Vec::new(),
         };
         self.associations.insert(TxnHandle(self.last_handle), association);
@@ -212,12 +211,12 @@ impl TxnWork {
     }
 
     /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction ends.
-    pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> BTreeSet<LinkRef> {
+    pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> SortedSet<LinkRef> {
         self.acquirers(handle).map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the consumers whose credit is for the transaction.
-    pub(super) fn acquirers(&mut self, handle: TxnHandle) -> Option<&mut BTreeSet<LinkRef>> {
+    pub(super) fn acquirers(&mut self, handle: TxnHandle) -> Option<&mut SortedSet<LinkRef>> {
         Some(&mut self.associations.get_mut(&handle)?.acquirers)
     }
 

@@ -3,10 +3,9 @@
 use super::{Body, Due, LinkRef, LinkRole, LinksMail, Principal};
 use crate::command::{LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic};
 use crate::options::{Bridge, Cluster, HostPort, NetworkOptions};
-use crate::sorted::{SortedMap, SortedSet};
 use bytes::Bytes;
 use packhorse_lane::wire::{Advert, Control, Frame, Patterns, Standing, Terms};
-use packhorse_model::{BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueName, ShardId};
+use packhorse_model::{BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueName, ShardId, SortedMap, SortedSet};
 use packhorse_store::OtherNode;
 use std::sync::Arc;
 

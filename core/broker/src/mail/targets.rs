@@ -2,9 +2,8 @@
 
 use super::{Body, Join, QueueDefinition, QueuesMail};
 use bytes::Bytes;
-use packhorse_model::{BrokerId, Content, Head, QueueId, Sequence, ShardId};
+use packhorse_model::{BrokerId, Content, Head, QueueId, Sequence, ShardId, SortedSet};
 use packhorse_queue::DiscardReason;
-use std::collections::BTreeSet;
 
 #[derive(Debug)]
 pub(crate) enum TargetMail {
@@ -15,7 +14,7 @@ pub(crate) enum TargetMail {
     /// The subscription has a name, and may exchange messages with its namesakes on all nodes but these.
     Pair(QueueId, Vec<BrokerId>),
     /// These subscriptions differ from their namesakes on a node. `None` if its list is unknown.
-    NodeList(BrokerId, Option<BTreeSet<QueueId>>),
+    NodeList(BrokerId, Option<SortedSet<QueueId>>),
     Subscribe(QueueId, Box<Join>),
     /// Ends the consumers, and deletes the queue once its work in progress is over.
     End(QueueId, DiscardReason),

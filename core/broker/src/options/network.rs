@@ -1,9 +1,8 @@
 //! Definitions of bridges and of the cluster, as plain data.
 
 use crate::config::{ConfigError, check_range, invalid};
-use crate::sorted::SortedSet;
 use packhorse_lane::wire::Patterns;
-use packhorse_model::{Pattern, QueueName};
+use packhorse_model::{Pattern, QueueName, SortedSet};
 use packhorse_store::OtherNode;
 use std::fmt;
 
@@ -327,7 +326,7 @@ impl NetworkOptions {
         let mut names = SortedSet::default();
         for bridge in &self.bridges {
             bridge.check()?;
-            if !names.add(&bridge.name) {
+            if !names.insert(&bridge.name) {
                 return Err(invalid("bridge.name", format!("{:?}", bridge.name), "must be unique"));
             }
         }

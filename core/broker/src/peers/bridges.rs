@@ -4,9 +4,8 @@ use super::records::encode_bridge;
 use crate::context::Context;
 use crate::mail::{Body, LanesMail};
 use crate::options::{Bridge, BridgeDirection, BridgeMode};
-use crate::sorted::SortedMap;
 use packhorse_lane::wire::{Terms, Wire};
-use packhorse_model::{Pattern, QueueName};
+use packhorse_model::{Pattern, QueueName, SortedMap};
 use packhorse_store::MetaKind;
 
 #[derive(Debug, Default)]
@@ -51,7 +50,7 @@ impl Bridges {
     pub(super) fn remove(&mut self, cx: &mut Context, name: &str) {
         cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
         self.reset_switch(cx, name);
-        self.stored.remove(&name.into());
+        self.stored.remove(name);
     }
 
     pub(super) fn switch(&mut self, cx: &mut Context, name: &str, enabled: bool) {
@@ -70,7 +69,7 @@ impl Bridges {
             cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
             cx.outbox.info(format!("bridge \"{name}\" is now defined by the configuration file"));
         }
-        for (name, enabled) in self.switched.clone().into_entries() {
+        for (name, enabled) in self.switched.clone() {
             if self.get(cx, &name).is_some_and(|bridge| bridge.enabled == enabled) {
                 self.reset_switch(cx, &name);
             }
@@ -89,7 +88,7 @@ impl Bridges {
     }
 
     fn reset_switch(&mut self, cx: &mut Context, name: &str) {
-        if self.switched.remove(&name.into()).is_some() {
+        if self.switched.remove(name).is_some() {
             cx.storage.set_meta(MetaKind::BridgeSwitch, name.encode(), None);
         }
     }

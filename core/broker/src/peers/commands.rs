@@ -130,7 +130,7 @@ impl Peers {
     fn abandon_named(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
         let by_id = u128::from_str_radix(&name.replace('-', ""), 16).ok().map(|id| BrokerId(id.to_be_bytes()));
         let by_bridge = self.dials.get(&DialKey::Bridge(name.into())).and_then(|dial| dial.broker);
-        let is_named = |(id, peer): &&(BrokerId, KnownPeer)| {
+        let is_named = |&(id, peer): &(&BrokerId, &KnownPeer)| {
             let bridge = peer.bridge.as_ref().map(|(bridge, _)| bridge.as_str());
             peer.node == name || bridge == Some(name) || [by_id, by_bridge].contains(&Some(*id))
         };
@@ -164,7 +164,7 @@ impl Peers {
                 self.close(cx, session, Stall::new("closing", "the lanes between the brokers start over"));
             }
         }
-        self.abandoning.add(peer);
+        self.abandoning.insert(peer);
         cx.outbox.post(Body::Lanes(LanesMail::Abandon(Box::new(Abandonment { peer, cause, lanes: 0, messages: 0 }))));
     }
 

@@ -5,8 +5,7 @@ use crate::context::Context;
 use crate::io::{Effect, Level};
 use crate::mail::DialPlan;
 use crate::options::{BridgeProtocol, HostPort};
-use packhorse_model::BrokerId;
-use std::collections::BTreeMap;
+use packhorse_model::{BrokerId, SortedMap};
 use std::fmt;
 
 const FIRST_RETRY_MS: u64 = 100;
@@ -63,7 +62,7 @@ impl fmt::Display for Dial {
 
 #[derive(Debug, Default)]
 pub(super) struct Dials {
-    dials: BTreeMap<DialKey, Dial>,
+    dials: SortedMap<DialKey, Dial>,
     last_token: u64,
 }
 
@@ -105,7 +104,7 @@ impl Dials {
         is_connected: impl Fn(&DialKey, Option<BrokerId>) -> bool,
     ) -> Option<u64> {
         let mut next = None;
-        for (key, dial) in &mut self.dials {
+        for (key, dial) in self.dials.iter_mut() {
             if dial.token.is_some() || is_connected(key, dial.broker) {
                 continue;
             }

@@ -8,7 +8,7 @@ use crate::command::{Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::options::{Bridge, BridgeProtocol};
-use crate::sorted::{SortedMap, sort_by};
+use packhorse_model::{SortedMap, sort_by};
 use std::sync::Arc;
 
 /// How long the alarm about a refused peer outlasts its latest attempt.
@@ -16,7 +16,7 @@ const REFUSAL_ALARM_MS: u64 = 30_000;
 
 impl Peers {
     pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
-        let labels = self.known.iter().map(|&(peer, ref known)| {
+        let labels = self.known.iter().map(|(&peer, known)| {
             let (bridge, is_local) = known.bridge.clone().unzip();
             (peer, Arc::new(Label { peer, node: known.node.clone(), bridge, is_local: is_local == Some(true) }))
         });

@@ -3,11 +3,10 @@
 use super::is_recorded;
 use crate::context::Context;
 use crate::mail::{Fill, Payload, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
-use crate::sorted::SortedSet;
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId};
+use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId, SortedMap, SortedSet};
 use packhorse_store::{Op, Stored, Ticket};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Memory of unanswered rounds above which no further message fans out.
 const WINDOW_BYTES: usize = 8 << 20;
@@ -60,7 +59,7 @@ struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     queues: slab::Slab<Mirror>,
-    by_id: BTreeMap<QueueId, RemoteQueue>,
+    by_id: SortedMap<QueueId, RemoteQueue>,
     /// By shard.
     destinations: Vec<Destination>,
     has_open_round: bool,
@@ -83,12 +82,12 @@ impl Rounds {
 
     /// Notes that the occupancy of this shard's queues is unknown until its first report.
     pub(crate) fn expect_report(&mut self, shard: ShardId) {
-        self.silent.add(shard);
+        self.silent.insert(shard);
     }
 
     /// Returns a shard whose first report is missing.
     pub(crate) fn silent_shard(&self) -> Option<ShardId> {
-        self.silent.keys().next().copied()
+        self.silent.first().copied()
     }
 
     /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it is reported.

@@ -9,8 +9,7 @@ use super::waiting::WaitingMessages;
 use crate::command::{Blocked, ClientId};
 use crate::context::{Context, Notice};
 use crate::mail::LinkRef;
-use packhorse_model::{QueueId, QueueKind};
-use std::collections::BTreeSet;
+use packhorse_model::{QueueId, QueueKind, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Backpressure {
@@ -58,8 +57,8 @@ impl Backpressure {
         !(self.capacity.is_unused(slot) && self.waiting.of(slot).is_idle())
     }
 
-    pub(super) fn blocked_links(&self, slot: usize) -> BTreeSet<ClientId> {
-        let mut links = BTreeSet::new();
+    pub(super) fn blocked_links(&self, slot: usize) -> SortedSet<ClientId> {
+        let mut links = SortedSet::new();
         links.extend(self.capacity.blocked(slot).chain(self.waiting.of(slot).links()).map(LinkRef::id));
         self.overflows.add_blocked(slot, &mut links);
         links

@@ -10,8 +10,8 @@ use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
 use crate::mail::{Answer, LinkRef, Overdraft, ProducerSignal};
 use crate::per_slot::PerSlot;
+use packhorse_model::{SortedMap, SortedSet};
 use packhorse_queue::{Empty, Queue};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How often a queue that stays full looks for stalled transactions.
@@ -34,16 +34,16 @@ impl Claim {
 /// The producers of one queue with limits. Producers of other queues never ask for capacity.
 #[derive(Debug, Default)]
 struct Producers {
-    links: BTreeSet<LinkRef>,
+    links: SortedSet<LinkRef>,
     /// Producers that wait for capacity.
-    blocked: BTreeMap<LinkRef, Claim>,
+    blocked: SortedMap<LinkRef, Claim>,
     /// When to look for stalled transactions, in monotonic microseconds.
     check_at_us: Option<u64>,
 }
 
 impl Empty for Producers {
     const EMPTY: &'static Producers =
-        &Producers { links: BTreeSet::new(), blocked: BTreeMap::new(), check_at_us: None };
+        &Producers { links: SortedSet::new(), blocked: SortedMap::new(), check_at_us: None };
 }
 
 impl Producers {

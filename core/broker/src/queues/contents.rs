@@ -6,11 +6,10 @@ use crate::storage::{Client, Ring};
 use bytes::Bytes;
 use packhorse_lane::Route;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, Content, EntryKey, LargeId, Origin, QueueName};
+use packhorse_model::{BrokerId, Content, EntryKey, LargeId, Origin, QueueName, SortedMap};
 use packhorse_queue::{Contents, Inspected, Queue, Turn};
 use packhorse_selector::Fields;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The first read of a file, which nearly always reaches the body.
 const FIRST_READ_BYTES: u32 = 16 << 10;
@@ -29,11 +28,11 @@ struct Read {
 /// What precedes the body in recently examined large messages.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
-    cached: BTreeMap<LargeId, Box<[u8]>>,
+    cached: SortedMap<LargeId, Box<[u8]>>,
     oldest_first: VecDeque<LargeId>,
     bytes: usize,
     /// The reads in progress, and those that are yet to be submitted.
-    reading: BTreeMap<EntryKey, Read>,
+    reading: SortedMap<EntryKey, Read>,
     wanted: Vec<EntryKey>,
 }
 
@@ -71,8 +70,8 @@ impl Prefixes {
     }
 
     fn request(&mut self, key: EntryKey, read: Read) {
-        if let Entry::Vacant(entry) = self.reading.entry(key) {
-            entry.insert(read);
+        if !self.reading.contains_key(&key) {
+            self.reading.insert(key, read);
             self.wanted.push(key);
         }
     }

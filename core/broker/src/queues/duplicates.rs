@@ -6,10 +6,10 @@ use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
-use packhorse_model::{Identity, Planted, QueueId, planted};
+use packhorse_model::{Identity, Planted, QueueId, SortedSet, planted};
 use packhorse_queue::{self as queue, Input, Known};
 use packhorse_txn::Cause;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 /// Bookkeeping for the limit on the duplicate ids that all queues of a shard remember together.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct IdBudget {
     added: u32,
     counted: usize,
     /// Queues that have been given duplicate ids.
-    queues: BTreeSet<QueueId>,
+    queues: SortedSet<QueueId>,
 }
 
 impl IdBudget {

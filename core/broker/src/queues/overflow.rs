@@ -10,10 +10,10 @@ use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
 use crate::per_slot::PerSlot;
-use packhorse_model::{ConnectionId, QueueId};
+use packhorse_model::{ConnectionId, QueueId, SortedMap, SortedSet};
 use packhorse_queue::{Limit, Queue};
 use packhorse_txn::Cause;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// The least that a message or a withheld answer uses of the allowance, which thereby bounds their memory too.
 const MIN_BYTES: u64 = 256;
@@ -46,7 +46,7 @@ struct Overflow {
     total: (u64, u64),
     /// Each answer with the total before it. Later messages do not delay an answer, so no producer starves.
     withheld: VecDeque<((u64, u64), Withheld)>,
-    paused: BTreeMap<ConnectionId, LinkRef>,
+    paused: SortedMap<ConnectionId, LinkRef>,
     /// The allowance was reached, and too little has been freed since.
     is_exhausted: bool,
 }
@@ -202,7 +202,7 @@ impl Overflows {
     }
 
     /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
-    pub(super) fn add_blocked(&self, slot: usize, links: &mut BTreeSet<ClientId>) {
+    pub(super) fn add_blocked(&self, slot: usize, links: &mut SortedSet<ClientId>) {
         let Some(overflow) = self.queues.get(slot) else { return };
         links.extend(overflow.paused.values().map(|link| link.id()));
         for (_, answer) in &overflow.withheld {

@@ -7,8 +7,7 @@ use super::slots::Slots;
 use crate::command::Command;
 use crate::context::Context;
 use crate::mail::CommandStep;
-use crate::sorted::SortedMap;
-use packhorse_model::{QueueId, Sequence};
+use packhorse_model::{QueueId, Sequence, SortedMap};
 use packhorse_queue::{Queue, Window};
 
 /// Each resident entry stands for this much of the memory budget, and takes about a tenth of it.
@@ -96,7 +95,7 @@ impl Paging {
         sequences: impl IntoIterator<Item = Sequence>,
         retry: impl FnOnce() -> Command,
     ) -> bool {
-        if self.pins.contains(&command) {
+        if self.pins.contains_key(&command) {
             return true;
         }
         queue.pin(command, sequences);

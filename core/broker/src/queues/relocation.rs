@@ -8,14 +8,12 @@ use super::driver::Driver;
 use super::operator::Operator;
 use crate::context::{Context, Notice};
 use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
-use crate::sorted::SortedMap;
 use crate::storage::Due;
 use crate::topology::{Topology, Waiter};
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, QueueName, Reason, Resident, Sequence};
+use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, QueueName, Reason, Resident, Sequence, SortedMap};
 use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation};
 use packhorse_store::{Op, Stored};
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 #[derive(Debug)]
@@ -48,9 +46,9 @@ impl Move {
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
-    in_flight: BTreeMap<EntryKey, InFlight>,
+    in_flight: SortedMap<EntryKey, InFlight>,
     /// Settlements that are complete when their entry has left the queue.
-    receipts: BTreeMap<EntryKey, Receipt>,
+    receipts: SortedMap<EntryKey, Receipt>,
     /// Running moves, by command id.
     moves: SortedMap<u64, Move>,
 }

@@ -3,10 +3,9 @@
 //! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so whoever keeps state by
 //! slot must drop that state then.
 
-use packhorse_model::{Map, QueueId, Seed};
+use packhorse_model::{Map, QueueId, Seed, SortedSet};
 use packhorse_queue::Queue;
 use packhorse_store::Ticket;
-use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 /// A queue and its membership in the lists of [`Slots`].
@@ -27,7 +26,7 @@ pub(super) struct Slots {
     /// Queues that wait for a ticket.
     awaiting: Vec<usize>,
     /// Queues to dispatch at a monotonic time, in microseconds.
-    deadlines: BTreeSet<(u64, usize)>,
+    deadlines: SortedSet<(u64, usize)>,
 }
 
 impl Slots {

@@ -8,9 +8,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{Answer, CloseReason, Deliver, LinkRef, OpenStep, REGISTRY, Receipt, Subscription, TopicsMail};
 use crate::storage::Due;
-use packhorse_model::{Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed};
+use packhorse_model::{Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed, SortedMap, SortedSet};
 use packhorse_queue::{self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue};
-use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
 struct Subscriber {
@@ -25,9 +24,9 @@ struct Subscriber {
 pub(super) struct Subscribers {
     last_id: u64,
     by_id: Map<ConsumerId, Subscriber>,
-    by_queue: BTreeSet<(usize, ConsumerId)>,
+    by_queue: SortedSet<(usize, ConsumerId)>,
     /// Unanswered drains, with the limit and the monotonic time in milliseconds of each request.
-    drains: BTreeMap<ConsumerId, (u64, u64)>,
+    drains: SortedMap<ConsumerId, (u64, u64)>,
 }
 
 impl Subscribers {

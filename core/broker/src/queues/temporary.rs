@@ -1,9 +1,8 @@
 //! Keeps one user from creating temporary destinations under the names of another.
 
 use crate::error::{Error, ErrorKind};
-use crate::sorted::SortedMap;
-use packhorse_model::DuplicateId;
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{DuplicateId, SortedMap};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// How many connection ids stay reserved for each user. The limit is per user, so that nobody can displace another's.
@@ -15,7 +14,7 @@ const RESERVED_PER_USER: usize = 1024;
 /// another user could log in under that id while its client is away, create the destination again and get its replies.
 #[derive(Debug, Default)]
 pub(super) struct ReservedIds {
-    users: BTreeMap<DuplicateId, Arc<str>>,
+    users: SortedMap<DuplicateId, Arc<str>>,
     /// Oldest first.
     by_user: SortedMap<Arc<str>, VecDeque<DuplicateId>>,
 }
@@ -30,7 +29,7 @@ impl ReservedIds {
                 return Err(Error::new(ErrorKind::Unauthorized, text));
             }
             (None, Some(user)) => {
-                let ids = self.by_user.get_or_default(user.clone());
+                let ids = self.by_user.entry(user.clone()).or_default();
                 if ids.len() == RESERVED_PER_USER
                     && let Some(oldest) = ids.pop_front()
                 {

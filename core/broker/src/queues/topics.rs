@@ -21,19 +21,17 @@ use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
-use crate::sorted::SortedSet;
 use crate::topology::virtual_topic_of;
 use cluster::Elsewhere;
 use deferred::Deferred;
 use hosted::Hosted;
 use limits::LimitedSources;
 use packhorse_lane::wire::Audience;
-use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId};
+use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::{Bindings, Names, subscribes_to};
 use packhorse_selector::Selector;
 use publishers::Publishers;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -43,23 +41,23 @@ pub(super) struct Topics {
     sources: Names<usize>,
     /// Subscriptions, and the queues of virtual topics. The latter get only what is published on this broker, and other
     /// brokers do not forward to them: lanes move their messages like those of any queue.
-    bound: BTreeMap<QueueId, BoundQueue>,
+    bound: SortedMap<QueueId, BoundQueue>,
     by_pattern: Bindings<QueueId>,
-    by_name: BTreeSet<(QueueName, QueueId)>,
+    by_name: SortedSet<(QueueName, QueueId)>,
     /// The sources of each target.
-    feeds: BTreeMap<QueueId, BTreeSet<usize>>,
+    feeds: SortedMap<QueueId, SortedSet<usize>>,
     /// Forwarders to a subscription of this cluster, after its key. A local queue of that subscription replaces them.
-    stand_ins: BTreeMap<QueueId, u64>,
+    stand_ins: SortedMap<QueueId, u64>,
     /// The slots of all forwarders, by their topics.
     forwarders: Names<usize>,
     elsewhere: Elsewhere,
     deferred: Deferred,
     /// Sources that have messages to pass on.
-    backlogged: BTreeSet<usize>,
+    backlogged: SortedSet<usize>,
     /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic milliseconds.
     polls: Vec<(QueueId, u64)>,
     /// The subscriptions with a request on a detour, and the later requests that must not overtake it.
-    detours: BTreeMap<SubscriptionKey, Vec<TopicsMail>>,
+    detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
     rounds: Rounds,
     hosted: Hosted,
@@ -95,7 +93,7 @@ enum Place {
 pub(super) struct Source {
     /// The subscriptions that a forwarder serves. `None` for a topic.
     audience: Option<Audience>,
-    targets: BTreeMap<QueueId, Target>,
+    targets: SortedMap<QueueId, Target>,
     publishers: Publishers,
     published: u64,
     unrouted: u64,
@@ -249,7 +247,7 @@ impl TopicsMut<'_> {
         let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(id, _)| *id);
         let matches = |id: &QueueId| self.driver.slots.get(*id).is_some_and(|it| subscribes_to(pattern, it.name()));
         let ids: Vec<_> = of_key.filter(matches).collect();
-        let sources = SortedSet::of(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
+        let sources = SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
         ids.into_iter().for_each(|id| self.disconnect(id));
         sources
     }

@@ -15,10 +15,10 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message};
 use crate::per_slot::PerSlot;
 use crate::topology::Topology;
-use packhorse_model::{OnFull, QueueId, Reason, TxnId};
+use packhorse_model::{OnFull, QueueId, Reason, SortedMap, SortedSet, TxnId};
 use packhorse_queue::{Empty, Limit, Queue};
 use packhorse_txn::Cause;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// How long a transaction waits without progress if it looks deadlocked.
 const DEADLOCK_TIMEOUT_US: u64 = 1_000_000;
@@ -52,31 +52,31 @@ impl Sender {
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     /// Messages by arrival number.
-    messages: BTreeMap<u64, Message<'static>>,
+    messages: SortedMap<u64, Message<'static>>,
     /// The arrival numbers of each sender's messages, and their arrival times in monotonic microseconds.
-    senders: BTreeMap<Sender, VecDeque<(u64, u64)>>,
-    relays: BTreeSet<LinkRef>,
+    senders: SortedMap<Sender, VecDeque<(u64, u64)>>,
+    relays: SortedSet<LinkRef>,
     /// When a message was last admitted.
     admitted_at_us: u64,
     /// When transactions were last failed to break a deadlock.
     failed_at_us: u64,
     /// Open transactions that lost a message here. Their further messages are discarded at once.
-    failed: BTreeSet<TxnId>,
+    failed: SortedSet<TxnId>,
     /// Open transactions that filled the queue together with one that has since committed or prepared.
-    fillers: BTreeSet<TxnId>,
+    fillers: SortedSet<TxnId>,
     /// The dead-letter queue has a limit, so dropping the oldest messages may not free capacity.
     drops_may_fail: bool,
 }
 
 impl Empty for Waiting {
     const EMPTY: &'static Waiting = &Waiting {
-        messages: BTreeMap::new(),
-        senders: BTreeMap::new(),
-        relays: BTreeSet::new(),
+        messages: SortedMap::new(),
+        senders: SortedMap::new(),
+        relays: SortedSet::new(),
         admitted_at_us: 0,
         failed_at_us: 0,
-        failed: BTreeSet::new(),
-        fillers: BTreeSet::new(),
+        failed: SortedSet::new(),
+        fillers: SortedSet::new(),
         drops_may_fail: false,
     };
 }

@@ -22,10 +22,9 @@ use crate::links::{
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle};
 use bytes::Bytes;
 use links::Producers;
-use packhorse_model::Outcome;
+use packhorse_model::{Outcome, SortedMap};
 use packhorse_txn::Cause;
 use receipts::Receipts;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use subscriptions::Subscriptions;
 
@@ -114,7 +113,7 @@ pub(crate) struct Channel<E> {
     subscriptions: Subscriptions,
     receipts: Receipts,
     /// The open transactions, by the client's names.
-    transactions: BTreeMap<Box<str>, TxnHandle>,
+    transactions: SortedMap<Box<str>, TxnHandle>,
     command: u64,
     last_link: u32,
     wait: Option<Wait>,
@@ -142,7 +141,7 @@ impl<E: Encoder> Channel<E> {
             producers: Producers::default(),
             subscriptions: Subscriptions::default(),
             receipts: Receipts::default(),
-            transactions: BTreeMap::new(),
+            transactions: SortedMap::new(),
             command: 1,
             last_link: 0,
             wait: None,

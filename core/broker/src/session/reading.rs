@@ -3,8 +3,7 @@
 use super::{Pause, Turn};
 use crate::links::{Broker, LARGE_FROM_BYTES, Producer};
 use crate::mail::LinkRef;
-use packhorse_model::ConnectionId;
-use std::collections::BTreeSet;
+use packhorse_model::{ConnectionId, SortedSet};
 
 /// How often a paused connection checks whether there is memory again for large or unflushed messages.
 const MEMORY_RETRY_MS: u64 = 5;
@@ -12,7 +11,7 @@ const MEMORY_RETRY_MS: u64 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     /// The generations of the producers that buffer too much.
-    congested: BTreeSet<u32>,
+    congested: SortedSet<u32>,
     credited_producers: u32,
     /// The connection has published without credit, so only a pause can slow it down.
     is_uncredited: bool,

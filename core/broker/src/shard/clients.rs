@@ -3,8 +3,7 @@
 use super::connections::Connections;
 use crate::command::{ClientCommand, ClientFilter, ClientKind, ClientReport};
 use crate::links::Broker;
-use crate::sorted::sort_by;
-use packhorse_model::ConnectionId;
+use packhorse_model::{ConnectionId, sort_by};
 
 pub(super) fn execute(
     connections: &mut Connections,

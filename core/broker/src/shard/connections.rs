@@ -5,8 +5,7 @@ use crate::idle::IdleSlots;
 use crate::links::{Broker, Event};
 use crate::mail::{LinkRef, STORE_OUTBOX};
 use crate::session::Status;
-use packhorse_model::{ConnectionId, Map, Seed, ShardId};
-use std::collections::BTreeSet;
+use packhorse_model::{ConnectionId, Map, Seed, ShardId, SortedSet};
 use std::hash::BuildHasher;
 
 /// Estimated memory of a connection with a few links.
@@ -38,7 +37,7 @@ pub(super) struct Connections {
     touched: Vec<usize>,
     /// Closed connections. They stay until the next turn, so that the shell can write their last bytes.
     closed: Vec<usize>,
-    timers: BTreeSet<(u64, usize)>,
+    timers: SortedSet<(u64, usize)>,
     idle: IdleSlots,
     /// Has links like a connection, but no socket.
     pub(super) store_outbox: StoreOutbox,
@@ -52,7 +51,7 @@ impl Connections {
             by_id: seed.map(),
             touched: Vec::new(),
             closed: Vec::new(),
-            timers: BTreeSet::new(),
+            timers: SortedSet::new(),
             idle: IdleSlots::default(),
             store_outbox: StoreOutbox::default(),
         }

@@ -3,9 +3,8 @@
 use crate::mail::{Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal, QueuesMail};
 use crate::outbox::Outbox;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, LargeId, QueueId, ShardId};
+use packhorse_model::{EntryKey, LargeId, QueueId, ShardId, SortedMap};
 use packhorse_store::{LargeOp, LoadLarge, Store};
-use std::collections::BTreeMap;
 
 /// Who waits for a file operation: a link, the lanes of a queue, or an operator's command.
 #[derive(Clone, Copy)]
@@ -39,8 +38,8 @@ pub(crate) struct LargeBodies {
     writes: Vec<LargeOp>,
     reads: Vec<LoadLarge>,
     /// By the number of the file.
-    writers: BTreeMap<u64, Client>,
-    readers: BTreeMap<u64, Client>,
+    writers: SortedMap<u64, Client>,
+    readers: SortedMap<u64, Client>,
     /// Chunks that were in memory already, for the next turn.
     deferred: Vec<(LinkRef, Bytes)>,
 }

@@ -2,16 +2,14 @@
 
 use crate::context::Context;
 use crate::mail::{Body, REGISTRY, TopologyMail};
-use crate::sorted::SortedMap;
 use packhorse_lane::wire::Wire;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Creators {
-    by_queue: BTreeMap<QueueId, Arc<str>>,
+    by_queue: SortedMap<QueueId, Arc<str>>,
     counts: SortedMap<Arc<str>, u32>,
 }
 
@@ -31,7 +29,7 @@ impl Creators {
     }
 
     pub(super) fn insert(&mut self, queue: QueueId, user: Arc<str>) {
-        *self.counts.get_or_default(user.clone()) += 1;
+        *self.counts.entry(user.clone()).or_default() += 1;
         self.by_queue.insert(queue, user);
     }
 

@@ -1,17 +1,16 @@
 //! The definitions of all queues, by name and by id. Every shard has its own copy.
 
 use crate::mail::QueueDefinition;
-use packhorse_model::{Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId};
-use std::collections::BTreeMap;
+use packhorse_model::{Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     shards: u16,
-    by_name: BTreeMap<QueueName, QueueId>,
+    by_name: SortedMap<QueueName, QueueId>,
     /// Topics have a namespace of their own.
-    topics: BTreeMap<QueueName, QueueId>,
+    topics: SortedMap<QueueName, QueueId>,
     /// Boxed, because up to half of the table is vacant.
     by_id: Map<QueueId, Box<QueueDefinition>>,
     /// The settings of the newest queue. Most queues share them.
@@ -66,7 +65,7 @@ impl Directory {
         self.by_id(*self.by_name.get(name)?)
     }
 
-    fn namespace(&mut self, id: QueueId) -> Option<&mut BTreeMap<QueueName, QueueId>> {
+    fn namespace(&mut self, id: QueueId) -> Option<&mut SortedMap<QueueName, QueueId>> {
         match id.kind() {
             QueueKind::Forwarder => None,
             QueueKind::Topic => Some(&mut self.topics),
@@ -86,7 +85,7 @@ impl Directory {
     /// Returns the topics in name order, starting after the name `after`.
     pub(crate) fn topics<'d>(&'d self, after: Option<&'d str>) -> impl Iterator<Item = &'d QueueDefinition> {
         let names = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.topics.range::<str, _>(names).filter_map(|(_, id)| self.by_id(*id))
+        self.topics.range::<str>(names).filter_map(|(_, id)| self.by_id(*id))
     }
 
     pub(crate) fn by_address(&self, address: &Address) -> Option<&QueueDefinition> {
@@ -107,7 +106,7 @@ impl Directory {
         after: Option<&'d str>,
     ) -> impl Iterator<Item = &'d QueueDefinition> {
         self.by_name
-            .range::<str, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .range::<str>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
             .filter(move |(_, id)| id.owner(self.shards) == owner)
             .filter_map(|(_, id)| self.by_id(*id))
     }

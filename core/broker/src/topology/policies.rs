@@ -11,9 +11,9 @@ use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     AddressRule, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, Reason, SettingKind,
+    SortedMap, SortedSet,
 };
 use packhorse_store::{Meta, MetaKind};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Follows the name of a setting in the stored line that says who chose it.
@@ -24,12 +24,12 @@ pub(super) struct Policies {
     expiry_queue: QueueName,
     discard_expired: bool,
     rules: Vec<AddressRule>,
-    declared: BTreeMap<QueueId, (PolicyPatch, Choosers)>,
-    in_force: BTreeMap<QueueId, Arc<Policy>>,
+    declared: SortedMap<QueueId, (PolicyPatch, Choosers)>,
+    in_force: SortedMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
     recent: Arc<Policy>,
     /// Pairs of a dead-letter or expiry queue and a queue whose own settings name it.
-    targets: BTreeSet<(QueueName, QueueId)>,
+    targets: SortedSet<(QueueName, QueueId)>,
 }
 
 impl Policies {
@@ -38,10 +38,10 @@ impl Policies {
             expiry_queue: options.expiry_queue.clone(),
             discard_expired: options.discard_expired,
             rules: options.addresses.clone(),
-            declared: BTreeMap::new(),
-            in_force: BTreeMap::new(),
+            declared: SortedMap::new(),
+            in_force: SortedMap::new(),
             recent: Arc::default(),
-            targets: BTreeSet::new(),
+            targets: SortedSet::new(),
         }
     }
 

@@ -6,15 +6,14 @@ use crate::error::Error;
 use crate::io::Level;
 use crate::mail::{Binding, Body, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId};
+use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap};
 use packhorse_store::{Meta, MetaKind, Op};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    by_id: BTreeMap<QueueId, Arc<Binding>>,
-    by_key: BTreeMap<SubscriptionKey, QueueId>,
+    by_id: SortedMap<QueueId, Arc<Binding>>,
+    by_key: SortedMap<SubscriptionKey, QueueId>,
 }
 
 impl Subscriptions {

@@ -2,9 +2,8 @@
 
 use crate::context::Context;
 use crate::mail::{Body, HomeInput, LinksMail, REGISTRY, TransactionsMail, TxnAnswer};
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, SortedMap};
 use packhorse_txn::{ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};
-use std::collections::BTreeMap;
 
 /// A query for an outcome. It is answered only after the session's other connections are closed.
 #[derive(Debug)]
@@ -17,12 +16,12 @@ struct Query {
 #[derive(Debug)]
 pub(super) struct ClientSessions {
     table: Sessions,
-    queries: BTreeMap<ReplyTo, Query>,
+    queries: SortedMap<ReplyTo, Query>,
 }
 
 impl ClientSessions {
     pub(super) fn new(broker: BrokerId) -> ClientSessions {
-        ClientSessions { table: Sessions::new(SessionsConfig::new(broker)), queries: BTreeMap::new() }
+        ClientSessions { table: Sessions::new(SessionsConfig::new(broker)), queries: SortedMap::new() }
     }
 
     pub(super) fn open_queries(&self) -> usize {

@@ -16,8 +16,9 @@ use packhorse_amqp10::engine::{self, LinkReply, TransferEvent};
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp10::rollback::Rollback;
 use packhorse_amqp10::transaction;
+use packhorse_model::SortedSet;
 use packhorse_txn::Code;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 //= amqp10 4.5.7
 const CAPABILITIES: [&str; 4] =
@@ -39,7 +40,7 @@ pub(super) struct Coordinator {
 #[derive(Default)]
 pub(super) struct Coordinators {
     /// Links with a request that waits for a producer's backlog.
-    stalled: BTreeSet<u64>,
+    stalled: SortedSet<u64>,
     /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete delivery.
     newest_fragmented_txn: Option<TxnHandle>,
 }

@@ -13,8 +13,8 @@ use crate::mail::{CloseReason, Receipt};
 use crate::session::{self, TxnEvent, clip};
 use packhorse_amqp10::codec;
 use packhorse_amqp10::engine::{Fault, SessionId, Told};
+use packhorse_model::SortedSet;
 use packhorse_txn::Cause;
-use std::collections::BTreeSet;
 
 /// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery id is this large.
 pub(super) const LINK_BARRIER: u64 = u64::MAX;
@@ -33,7 +33,7 @@ enum DeferredClose {
 pub(super) struct Teardown {
     deferred: Vec<DeferredClose>,
     /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows that it knows.
-    revoked: BTreeSet<(SessionId, u64)>,
+    revoked: SortedSet<(SessionId, u64)>,
     /// A consumer link has closed, whose settlements may not be durable yet.
     has_consumed: bool,
     /// Answers that the reply to the peer's `close` still waits for.

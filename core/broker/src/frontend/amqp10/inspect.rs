@@ -10,14 +10,14 @@ use crate::links::{Broker, TxnMark};
 use crate::mail::CloseReason;
 use crate::session::{LinkEnd, LinkPart, Part, clip};
 use packhorse_amqp10::engine::SessionId;
+use packhorse_model::SortedMap;
 use packhorse_txn::Cause;
-use std::collections::BTreeMap;
 
 /// What operators see of a connection.
 #[derive(Default)]
 pub(super) struct Visible {
     /// The number under which they know each session.
-    sessions: BTreeMap<SessionId, u32>,
+    sessions: SortedMap<SessionId, u32>,
     sessions_begun: u32,
     /// An operator has closed the connection, and no longer sees it.
     is_dismissed: bool,

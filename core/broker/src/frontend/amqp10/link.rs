@@ -7,7 +7,7 @@ use super::producer::Inbound;
 use crate::links::Settling;
 use crate::mail::LinkRef;
 use packhorse_amqp10::engine::{self, LinkId, SessionId};
-use std::collections::BTreeSet;
+use packhorse_model::SortedSet;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ pub(super) struct LinkTable {
     origin: LinkRef,
     last_generation: u32,
     slots: slab::Slab<Link>,
-    by_session: BTreeSet<(SessionId, u64)>,
+    by_session: SortedSet<(SessionId, u64)>,
 }
 
 pub(super) fn token_of(link: LinkRef) -> u64 {
@@ -88,7 +88,7 @@ pub(super) fn token_of(link: LinkRef) -> u64 {
 
 impl LinkTable {
     pub(super) fn new(origin: LinkRef) -> LinkTable {
-        LinkTable { origin, last_generation: 0, slots: slab::Slab::new(), by_session: BTreeSet::new() }
+        LinkTable { origin, last_generation: 0, slots: slab::Slab::new(), by_session: SortedSet::new() }
     }
 
     /// Adds a link of kind `Closed`, and returns its token.

@@ -26,9 +26,8 @@ use packhorse_amqp10::codec::{
     self, Attach, AttachTarget, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
 };
 use packhorse_amqp10::engine::{self, Decision, DeliveryOutcome, Event, Misuse, SessionId};
-use packhorse_model::{Outcome, QueueId, QueueName};
+use packhorse_model::{Outcome, QueueId, QueueName, SortedMap, SortedSet};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Below RabbitMQ's default limit of 256.
 const LINKS_PER_SESSION: u32 = 250;
@@ -51,10 +50,10 @@ type Key = (QueueId, LinkRole);
 pub(super) struct Plain {
     prefix: String,
     is_rabbitmq: bool,
-    links: BTreeMap<Key, BridgeLink>,
-    by_token: BTreeMap<u64, Key>,
+    links: SortedMap<Key, BridgeLink>,
+    by_token: SortedMap<u64, Key>,
     /// Links to look at, each from some monotonic time on.
-    due: BTreeSet<(u64, Key)>,
+    due: SortedSet<(u64, Key)>,
     /// The sessions that links share, each with its number of links.
     sessions: Vec<(SessionId, u32)>,
     attaches: u64,

@@ -12,9 +12,8 @@ use crate::session::{self, Body, Upload};
 use packhorse_amqp10::codec::{self, DeliveryState, Outcome, Rejected, TransactionalState};
 use packhorse_amqp10::engine::{self, TransferEvent};
 use packhorse_amqp10::producer::Tag;
-use packhorse_model::{Identity, Numbered};
+use packhorse_model::{Identity, Numbered, SortedSet};
 use packhorse_txn::Cause;
-use std::collections::BTreeSet;
 
 #[derive(Debug)]
 pub(super) struct Inbound {
@@ -22,14 +21,14 @@ pub(super) struct Inbound {
     /// The delivery in progress. `None` in the middle of a delivery means that it was refused.
     partial: Option<Box<Partial>>,
     /// Deliveries that the sender wants settled at once although the link settles second.
-    settle_first: BTreeSet<u32>,
+    settle_first: SortedSet<u32>,
     /// Set if the producer numbers its messages.
     numbering: Option<Box<Numbering>>,
 }
 
 impl Inbound {
     pub(super) fn new(producer: Box<Producer>, numbering: Option<Numbering>) -> Inbound {
-        Inbound { producer, partial: None, settle_first: BTreeSet::new(), numbering: numbering.map(Box::new) }
+        Inbound { producer, partial: None, settle_first: SortedSet::new(), numbering: numbering.map(Box::new) }
     }
 
     /// Returns the transaction of the delivery in progress.

@@ -11,7 +11,7 @@ use crate::links::{Asker, Broker, Control, DeliveryId};
 use crate::mail::TxnHandle;
 use crate::session::TxnCommand;
 use packhorse_amqp10::rollback::{Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// Size of an answer without its delivery counts, and maximum size of one count.
 const RESULT_OVERHEAD_BYTES: usize = 128;
@@ -58,7 +58,7 @@ struct PendingRollback {
 
 /// A connection's rollbacks in progress, by the token of their coordinator link.
 #[derive(Default)]
-pub(super) struct Rollbacks(BTreeMap<u64, PendingRollback>);
+pub(super) struct Rollbacks(SortedMap<u64, PendingRollback>);
 
 impl Rollbacks {
     pub(super) fn count(&self) -> usize {
@@ -84,7 +84,7 @@ fn find_consumers(
         return Err(Refused::new("amqp:resource-limit-exceeded", why));
     }
     let session = links.get(token).map(|link| link.wire.session);
-    let mut enrolled = BTreeMap::new();
+    let mut enrolled = SortedMap::new();
     for link in links.tokens(session) {
         if let Some((_, outbound)) = links.outbound(link)
             && let Some(tags) = &outbound.tags

@@ -12,11 +12,11 @@ use crate::links::{
 };
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
 use crate::session::Link;
-use packhorse_model::{Outcome, Pattern, QueueName};
+use packhorse_model::{Outcome, Pattern, QueueName, SortedMap, SortedSet};
 use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, Text};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 /// How a consumer ends.
@@ -56,16 +56,16 @@ impl Wildcards {
 
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    slots: BTreeMap<Key, Slot>,
-    wildcards: BTreeMap<Key, Wildcards>,
+    slots: SortedMap<Key, Slot>,
+    wildcards: SortedMap<Key, Wildcards>,
     /// For each undecided transaction, the sequence numbers within which it has acknowledged deliveries.
-    pub(super) enlisted: BTreeMap<TxnHandle, BTreeMap<Key, RangeInclusive<i64>>>,
+    pub(super) enlisted: SortedMap<TxnHandle, SortedMap<Key, RangeInclusive<i64>>>,
     /// A session uses individual acks, so the application may hold messages that the client hides as duplicates.
     pub(super) acks_individually: bool,
     due: VecDeque<Key>,
     /// Consumers that wait for space in the output.
     blocked: VecDeque<Key>,
-    timers: BTreeSet<(u64, Key)>,
+    timers: SortedSet<(u64, Key)>,
 }
 
 impl Consumers {
@@ -331,7 +331,7 @@ impl Connection {
         }
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
         sources.values_mut().for_each(|source| source.pump.control_consumer(broker, Control::RevokeCredit));
-        let (is_lost, mut served) = (matches!(reason, CloseReason::Lost | CloseReason::Stolen), BTreeSet::new());
+        let (is_lost, mut served) = (matches!(reason, CloseReason::Lost | CloseReason::Stolen), SortedSet::new());
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
             // The oldest delivery of a lost consumer uses an attempt only if the client has reported none as seen.

@@ -10,11 +10,10 @@ use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
 use crate::links::{Broker, DirectoryEvent, LinkSpec, Operation, Producer, TemporaryInfo, Watch};
 use crate::mail::LinkRef;
-use packhorse_model::{QueueName, Temporary};
+use packhorse_model::{QueueName, SortedMap, SortedSet, Temporary};
 use packhorse_openwire::{
     Destination, DestinationInfo, DestinationKind, DestinationOperation, Message, MessageId, ProducerId,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Advisories ignore credit, so a connection that leaves this much of them unread is closed.
@@ -23,9 +22,9 @@ const UNREAD_ADVISORY_BYTES: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
     /// The connection's own, each with the link whose end deletes it.
-    owned: BTreeMap<Arc<str>, Box<Producer>>,
+    owned: SortedMap<Arc<str>, Box<Producer>>,
     /// The consumers of advisories, each with whether those are about topics.
-    advised: BTreeSet<(Key, bool)>,
+    advised: SortedSet<(Key, bool)>,
 }
 
 impl Temporaries {

@@ -1,8 +1,7 @@
 //! Sets `JMSXGroupFirstForConsumer`, by which an application knows when to load its state for a message group.
 
-use packhorse_model::DuplicateId;
+use packhorse_model::{DuplicateId, SortedSet};
 use packhorse_openwire::Message;
-use std::collections::BTreeSet;
 
 /// At this many groups a consumer forgets all of them, so that each is flagged once more.
 const MAX_GROUPS: usize = 16_384;
@@ -11,7 +10,7 @@ const LAST_IN_GROUP: i32 = -1;
 
 /// The open groups of which a consumer has had a message, each as its link and the digest of its id.
 #[derive(Debug, Default)]
-pub(super) struct Groups(BTreeSet<(u32, DuplicateId)>);
+pub(super) struct Groups(SortedSet<(u32, DuplicateId)>);
 
 impl Groups {
     /// Records a dispatch, and returns whether it is the consumer's first of the message's group.

@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Control, Destination, LinkSpec, Operation, Producer};
 use crate::mail::{CloseReason, LinkRef, Receipt};
 use crate::session::{Link, Pump};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -33,15 +33,21 @@ struct Opening {
 pub(super) struct LinkTable {
     origin: LinkRef,
     last_number: u32,
-    opening: BTreeMap<u32, Opening>,
-    pub(super) open: BTreeMap<u32, Owner>,
+    opening: SortedMap<u32, Opening>,
+    pub(super) open: SortedMap<u32, Owner>,
     /// The number under which operators know each session.
-    pub(super) sessions: BTreeMap<i64, u32>,
+    pub(super) sessions: SortedMap<i64, u32>,
 }
 
 impl LinkTable {
     pub(super) fn new(origin: LinkRef) -> LinkTable {
-        LinkTable { origin, last_number: 0, opening: BTreeMap::new(), open: BTreeMap::new(), sessions: BTreeMap::new() }
+        LinkTable {
+            origin,
+            last_number: 0,
+            opening: SortedMap::new(),
+            open: SortedMap::new(),
+            sessions: SortedMap::new(),
+        }
     }
 
     pub(super) fn draw(&mut self) -> LinkRef {
@@ -197,7 +203,7 @@ impl Connection {
     }
 
     pub(super) fn close_all_links(&mut self, broker: &mut Broker<'_>, departure: Departure) {
-        for generation in std::mem::take(&mut self.links.opening).into_keys() {
+        for (generation, _) in std::mem::take(&mut self.links.opening) {
             // The command gets no error, because a failover client repeats it on its next socket.
             self.cancel_opening(broker, generation);
         }

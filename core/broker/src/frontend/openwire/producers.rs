@@ -10,10 +10,9 @@ use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Operation, Producer, Publ
 use crate::mail::{CloseReason, Pacing, Payload, ProducerSignal, TxnHandle};
 use crate::session::{self, Body, KEPT_BYTES, Link};
 use bytes::Bytes;
-use packhorse_model::{DuplicateId, Identity};
+use packhorse_model::{DuplicateId, Identity, SortedMap};
 use packhorse_openwire::{Message, MessageId, MessageStart, ProducerInfo};
 use packhorse_txn::Cause;
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// The link for messages whose producer has none: its queue was deleted, or it closed before a failover.
@@ -27,7 +26,7 @@ struct Sender {
 
 #[derive(Debug, Default)]
 pub(super) struct Producers {
-    senders: BTreeMap<Key, Sender>,
+    senders: SortedMap<Key, Sender>,
     /// The producer whose message waits for its file or its queue. Later commands must not overtake that.
     backlogged: Option<Key>,
     /// Reused buffer for the stored form of a message.

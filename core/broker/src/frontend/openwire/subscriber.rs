@@ -18,8 +18,8 @@ use crate::links::{Broker, Control, TxnWork, Window};
 use crate::mail::{Answer, LinkRef};
 use crate::session::{Delivery, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
-use packhorse_model::EntryKey;
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{EntryKey, SortedMap};
+use std::collections::VecDeque;
 
 /// How long deliveries wait for credit before other consumers can have them.
 const SURPLUS_MS: u64 = 100;
@@ -89,7 +89,7 @@ impl Demand {
 pub(super) struct Subscriber {
     key: Key,
     pub(super) browses: bool,
-    pub(super) sources: BTreeMap<u32, Source>,
+    pub(super) sources: SortedMap<u32, Source>,
     pub(super) deliveries: Deliveries,
     /// Its latest ack has shown that further messages can be deferred.
     pub(super) has_backlog: bool,

@@ -6,14 +6,13 @@ use super::replies::Expects;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
-use packhorse_model::Xid;
+use packhorse_model::{SortedMap, Xid};
 use packhorse_openwire::{
     Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo, TransactionOperation as Operation,
     XaTransactionId,
 };
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, NoWork, Reply};
-use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 /// The most xids that one response can carry.
@@ -95,7 +94,7 @@ enum Question {
 
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    open: BTreeMap<Name, Association>,
+    open: SortedMap<Name, Association>,
     /// The name in the latest send or ack, so that a branch's name is not allocated for each.
     latest: Option<Name>,
     questions: slab::Slab<Question>,

@@ -4,16 +4,14 @@ use super::{Subscriptions, TopicView, TopicsMut, announce};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Binding, ClientKey, Join, REGISTRY, TargetMail};
-use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::topology::{Topology, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{NamedSubscription, Wire};
-use packhorse_model::{BrokerId, QueueId, QueueName, ShardId};
+use packhorse_model::{BrokerId, QueueId, QueueName, ShardId, SortedMap, SortedSet, sort_by};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
 use packhorse_store::OtherNode;
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
 
 /// The latest list of each node.
 #[derive(Debug, Default)]
@@ -92,7 +90,7 @@ impl TopicView<'_> {
         let Some(slot) = self.driver.slots.find(topic) else { return false };
         let targets = self.driver.sources.get(slot).into_iter().flat_map(|source| source.targets.keys());
         let key_of = |target| self.topics.stand_ins.get(target).copied().or_else(|| self.binding(*target)?.digest());
-        let keys = LazyCell::new(|| SortedSet::of(targets.filter_map(key_of)));
+        let keys = LazyCell::new(|| SortedSet::from_iter(targets.filter_map(key_of)));
         let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
         let is_missed =
             |binding: Binding| binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic);
@@ -143,7 +141,7 @@ impl Subscriptions<'_> {
         let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
         let (mut replaced, mut changed) = (Vec::new(), Vec::new());
-        let mut differing = vec![BTreeSet::new(); self.cx.config.shards.into()];
+        let mut differing = vec![SortedSet::new(); self.cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
             let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
                 continue;

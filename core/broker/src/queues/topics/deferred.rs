@@ -9,9 +9,8 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{Completion, LinkRef, Message, Routing};
 use crate::queues::limits::Rejection;
 use crate::queues::publish::Publisher;
-use packhorse_model::{Planted, QueueId, QueueKind, QueueName, planted};
+use packhorse_model::{Planted, QueueId, QueueKind, QueueName, SortedSet, planted};
 use packhorse_txn::Cause;
-use std::collections::BTreeSet;
 
 /// Deferred messages may use this fraction of `limits.memory_bytes`.
 const MEMORY_DIVISOR: u64 = 8;
@@ -24,9 +23,9 @@ pub(super) struct Deferred {
     messages: Vec<(QueueId, Message<'static>)>,
     bytes: u64,
     /// The producers of `messages`, whose later messages must not overtake them.
-    links: BTreeSet<LinkRef>,
+    links: SortedSet<LinkRef>,
     /// Topics that cannot reach a durable subscription at another broker, because a limit is reached.
-    without_forwarder: BTreeSet<QueueId>,
+    without_forwarder: SortedSet<QueueId>,
 }
 
 impl Deferred {
@@ -73,7 +72,7 @@ impl Publisher<'_> {
             return;
         }
         let deferred = &mut self.topics.deferred;
-        (deferred.routing, deferred.bytes, deferred.links) = (routing, 0, BTreeSet::new());
+        (deferred.routing, deferred.bytes, deferred.links) = (routing, 0, SortedSet::new());
         let messages = std::mem::take(&mut deferred.messages);
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);

@@ -6,27 +6,25 @@ use crate::error::Error;
 use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail};
 use crate::publish::{Intake, Targets};
 use crate::queues::driver::Driver;
-use crate::sorted::SortedMap;
 use crate::topology::FIRST_RESERVE;
-use packhorse_model::{BrokerId, QueueId, QueueKind};
+use packhorse_model::{BrokerId, QueueId, QueueKind, SortedMap, SortedSet};
 use packhorse_queue::{DiscardReason, Input, Queue};
 use packhorse_store::Op;
-use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(in crate::queues) struct Hosted {
     /// Unused on the registry, which enqueues its own copies directly.
     pub(in crate::queues) intake: Intake,
     /// Subscriptions that have ended, until their work in progress is over.
-    ended: BTreeMap<QueueId, DiscardReason>,
+    ended: SortedMap<QueueId, DiscardReason>,
     /// The subscriptions that have a name and, if durable, a stored definition.
     ///
     /// This and the fields below are what the registry has told another shard.
-    named: BTreeSet<QueueId>,
+    named: SortedSet<QueueId>,
     /// For each node whose list has arrived, the subscriptions that have another definition there.
-    differing: SortedMap<BrokerId, BTreeSet<QueueId>>,
+    differing: SortedMap<BrokerId, SortedSet<QueueId>>,
     /// The producers that wait for a queue, by queue and topic.
-    blocked: BTreeMap<(QueueId, QueueId), u64>,
+    blocked: SortedMap<(QueueId, QueueId), u64>,
 }
 
 impl Hosted {
@@ -96,14 +94,16 @@ impl Subscriptions<'_> {
             TargetMail::Pair(id, differing) => {
                 hosted.named.extend(driver.slots.find(id).filter(|_| id.is_transient()).map(|_| id));
                 for node in differing {
-                    hosted.differing.get_or_default(node).insert(id);
+                    hosted.differing.entry(node).or_default().insert(id);
                 }
                 self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
             }
             TargetMail::NodeList(node, differing) => {
                 let before = hosted.differing.remove(&node);
                 let changed = match (&before, &differing) {
-                    (Some(before), Some(now)) => before.symmetric_difference(now).copied().collect(),
+                    (Some(before), Some(now)) => {
+                        before.difference(now).chain(now.difference(before)).copied().collect()
+                    }
                     _ => hosted.named.iter().copied().collect(),
                 };
                 if let Some(differing) = differing {

@@ -3,27 +3,26 @@
 use super::{Place, TopicView, TopicsMut};
 use crate::context::Context;
 use crate::mail::TargetMail;
-use packhorse_model::{OnFull, QueueId};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{OnFull, QueueId, SortedMap, SortedSet};
 
 /// The sources whose capacity depends on their targets.
 #[derive(Debug, Default)]
 pub(super) struct LimitedSources {
-    slots: BTreeSet<usize>,
+    slots: SortedSet<usize>,
     /// Those that were measured in this turn, if there are other shards.
-    measured: BTreeSet<usize>,
+    measured: SortedSet<usize>,
     /// What the other shards were told: for each source, how many of its producers wait for which of their queues.
-    reported: BTreeMap<usize, BTreeMap<QueueId, u64>>,
+    reported: SortedMap<usize, SortedMap<QueueId, u64>>,
 }
 
 impl LimitedSources {
     pub(super) fn remove(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
         self.slots.remove(&slot);
         self.measured.remove(&slot);
-        self.report(cx, slot, id, BTreeMap::new());
+        self.report(cx, slot, id, SortedMap::new());
     }
 
-    fn report(&mut self, cx: &mut Context, slot: usize, source: QueueId, blocked: BTreeMap<QueueId, u64>) {
+    fn report(&mut self, cx: &mut Context, slot: usize, source: QueueId, blocked: SortedMap<QueueId, u64>) {
         let before = self.reported.remove(&slot).unwrap_or_default();
         let ended = before.keys().filter(|target| !blocked.contains_key(target)).map(|target| (target, &0));
         let changed = blocked.iter().filter(|(target, producers)| before.get(target) != Some(producers));
@@ -85,7 +84,7 @@ impl TopicsMut<'_> {
     /// Tells the other shards how many producers wait for their queues. `count_blocked` counts those of a source.
     pub(super) fn report_blocked(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
         while let Some(slot) = self.topics.limited.measured.pop_first() {
-            let (view, source, mut blocked) = (self.view(), &self.driver.slots[slot], BTreeMap::new());
+            let (view, source, mut blocked) = (self.view(), &self.driver.slots[slot], SortedMap::new());
             if source.full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {

@@ -4,9 +4,8 @@ use super::{Source, TopicsMut};
 use crate::context::Context;
 use crate::mail::ClientKey;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{QueueId, Sequence, TxnId};
+use packhorse_model::{QueueId, Sequence, SortedMap, TxnId};
 use packhorse_store::{Meta, MetaKind, Numbers};
-use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Messages {
@@ -40,7 +39,7 @@ struct Note {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Publishers(BTreeMap<Messages, Note>);
+pub(super) struct Publishers(SortedMap<Messages, Note>);
 
 impl Publishers {
     pub(super) fn of(&self, sequence: Sequence) -> ClientKey {

@@ -81,7 +81,7 @@ impl Subscriptions<'_> {
         // A consumer may have closed just before, on this connection or on one whose client id it has taken over. The
         // request takes the way of that news, from the link's shard over the queue's, and so arrives behind it.
         let shares = matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
-        let others = queue.consumer_shards.keys().copied().filter(|shard| !shares && *shard != from);
+        let others = queue.consumer_shards.iter().copied().filter(|shard| !shares && *shard != from);
         let way = others.chain([from]).flat_map(|shard| [self.cx.outbox.owner(id), shard]);
         let arrival = (REGISTRY, TopicsMail::Synchronized(Box::new((key.clone(), mail))).into());
         let (first, body) = way.fold(arrival, |(to, body), via| (via, TargetMail::Forward(to, Box::new(body)).into()));
@@ -165,9 +165,9 @@ impl Subscriptions<'_> {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else { return };
         let before = queue.consumers;
         queue.consumers = if from.is_some() { before + 1 } else { before.saturating_sub(1) };
-        queue.consumer_shards.retain(|_, _| queue.consumers > 0);
+        queue.consumer_shards.retain(|_| queue.consumers > 0);
         if let Some(shard) = from {
-            queue.consumer_shards.add(shard);
+            queue.consumer_shards.insert(shard);
         }
         if before == 0 || queue.consumers == 0 {
             self.queues.topics().announce_activity(self.cx, id);

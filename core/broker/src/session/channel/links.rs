@@ -2,8 +2,7 @@
 
 use crate::error::Error;
 use crate::links::{Broker, Producer};
-use packhorse_model::QueueName;
-use std::collections::BTreeMap;
+use packhorse_model::{QueueName, SortedMap};
 use std::sync::Arc;
 
 #[derive(Default)]
@@ -41,8 +40,8 @@ impl Producers {
 /// Translates between the client's names for its temporary destinations and the broker's.
 #[derive(Default)]
 pub(crate) struct Temporaries {
-    names: BTreeMap<Arc<str>, QueueName>,
-    aliases: BTreeMap<QueueName, Arc<str>>,
+    names: SortedMap<Arc<str>, QueueName>,
+    aliases: SortedMap<QueueName, Arc<str>>,
 }
 
 impl Temporaries {

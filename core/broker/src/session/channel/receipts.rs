@@ -5,7 +5,8 @@
 
 use crate::links::Broker;
 use crate::mail::{LinkRef, Receipt};
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::SortedMap;
+use std::collections::VecDeque;
 
 /// Memory of receipts above which the connection is not read.
 const MAX_BYTES: usize = 32 << 20;
@@ -31,7 +32,7 @@ struct Entry {
 
 #[derive(Default)]
 pub(super) struct Receipts {
-    waiting: BTreeMap<u64, Entry>,
+    waiting: SortedMap<u64, Entry>,
     due: VecDeque<Reply>,
     bytes: usize,
     /// The last command before each barrier, in ascending order, and the answers that the barrier still needs.

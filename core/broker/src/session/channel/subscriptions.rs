@@ -13,8 +13,8 @@ use crate::links::{Broker, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
 use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip};
 use bytes::Bytes;
-use packhorse_model::Outcome;
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{Outcome, SortedMap};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 const OPEN: &str = "deliveries end with their subscriber";
@@ -122,8 +122,8 @@ struct Subscriber {
 #[derive(Default)]
 pub(super) struct Subscriptions {
     /// By the generation of their links.
-    subscribers: BTreeMap<u32, Subscriber>,
-    by_name: BTreeMap<Arc<str>, u32>,
+    subscribers: SortedMap<u32, Subscriber>,
+    by_name: SortedMap<Arc<str>, u32>,
     /// The terms and the receipt of the latest subscription to begin opening.
     opening: Option<(Box<Terms>, u64)>,
     /// Subscribers that wait for their turn to write, oldest first.

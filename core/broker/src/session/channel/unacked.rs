@@ -2,8 +2,7 @@
 
 use crate::links::DeliveryId;
 use crate::mail::{TxnHandle, stable_hash};
-use packhorse_model::Outcome;
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{Outcome, SortedMap, SortedSet};
 use std::ops::{Bound, RangeInclusive};
 
 /// Identifies a delivery to the client. Numbers ascend over all subscribers of a channel.
@@ -28,10 +27,10 @@ pub(super) struct Sent {
 
 #[derive(Default)]
 pub(super) struct Unacked {
-    sent: BTreeMap<AckId, Sent>,
-    by_message: BTreeSet<(u64, AckId)>,
+    sent: SortedMap<AckId, Sent>,
+    by_message: SortedSet<(u64, AckId)>,
     /// The deliveries that are settled in open transactions. `None` acknowledges.
-    deferred: BTreeMap<(TxnHandle, AckId), (Sent, Option<Outcome>)>,
+    deferred: SortedMap<(TxnHandle, AckId), (Sent, Option<Outcome>)>,
     last_number: u64,
 }
 
