@@ -1,8 +1,7 @@
 //! Commands to shards and their replies: a number a command, a one-shot a number.
 
 use packhorse_broker::{Command, Reply};
-use packhorse_model::ShardId;
-use std::collections::BTreeMap;
+use packhorse_model::{ShardId, SortedMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tokio::sync::oneshot;
 /// Puts a command into a shard's mailbox and wakes the shard: `(shard, id, command)`.
 type Post = dyn Fn(ShardId, u64, Command) + Send + Sync;
 
-type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>>;
+type Pending = Arc<Mutex<SortedMap<u64, oneshot::Sender<Reply>>>>;
 
 /// A shard did not answer in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +75,7 @@ impl Gateway {
         Waiting { pending: Arc::clone(&self.waiting), id, receiver }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Reply>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, SortedMap<u64, oneshot::Sender<Reply>>> {
         self.waiting.lock().expect("no panic under this lock: a panic ends the process")
     }
 }

@@ -9,6 +9,7 @@ mod topics;
 use crate::{CompactionStatus, DiskStatus, ScrubStatus};
 pub(crate) use network::Network;
 use packhorse_broker::{Alarm, DiscardReason, QueueInDoubt, ShardReport, Survey};
+use packhorse_model::SortedSet;
 use prometheus_client::collector::Collector;
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use prometheus_client::encoding::{
@@ -16,7 +17,6 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use std::collections::BTreeSet;
 use std::fmt;
 pub(crate) use topics::Topics;
 
@@ -49,7 +49,7 @@ pub(crate) fn render_standby(about: About, alarms: &[Alarm]) -> String {
     encode(Snapshot { about, alarms: codes(alarms), ..Snapshot::default() })
 }
 
-fn codes(alarms: &[Alarm]) -> BTreeSet<&'static str> {
+fn codes(alarms: &[Alarm]) -> SortedSet<&'static str> {
     alarms.iter().map(|alarm| alarm.code).collect()
 }
 
@@ -78,7 +78,7 @@ pub fn describe_metrics() -> String {
 struct Snapshot {
     about: About,
     report: Option<ShardReport>,
-    alarms: BTreeSet<&'static str>,
+    alarms: SortedSet<&'static str>,
     survey: Option<Survey>,
     network: Option<Network>,
     topics: Option<Topics>,

@@ -3,7 +3,7 @@
 //! Reading needs no time limit here: hyper has one for headers, and the API one for whole requests.
 
 use packhorse_broker::Greeting;
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -48,7 +48,7 @@ impl<S> Monitored<S> {
 
 /// Logs each protocol at most once per second and layer.
 fn check_greeting(bytes: &[u8], layer: Layer, peer: SocketAddr) {
-    static LAST_SECOND: Mutex<BTreeMap<(Layer, Greeting), i64>> = Mutex::new(BTreeMap::new());
+    static LAST_SECOND: Mutex<SortedMap<(Layer, Greeting), i64>> = Mutex::new(SortedMap::new());
     let expected = if layer == Layer::Tls { Greeting::Tls } else { Greeting::Http };
     let Some(greeting) = Greeting::detect(bytes).filter(|greeting| *greeting != expected) else { return };
     let second = crate::node::wall_ms() / 1000;

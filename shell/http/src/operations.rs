@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use packhorse_access::{Principal, Role};
 use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -42,10 +42,10 @@ pub(crate) struct Progress(watch::Sender<Record>);
 
 /// The operations of the process, by id.
 #[derive(Default)]
-pub(crate) struct Operations(Mutex<BTreeMap<u64, Progress>>);
+pub(crate) struct Operations(Mutex<SortedMap<u64, Progress>>);
 
 impl Operations {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<u64, Progress>> {
         self.0.lock().expect("a panic ends the process")
     }
 }

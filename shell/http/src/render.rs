@@ -4,8 +4,8 @@
 use packhorse_api::queues::{Counts, Queue, QueueLimit};
 use packhorse_api::status::Store;
 use packhorse_broker::{Counters, Limit, QueueInDoubt, QueueReport, ShardReport};
+use packhorse_model::SortedSet;
 use packhorse_store::StoreStatus;
-use std::collections::BTreeSet;
 
 pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
     Queue {
@@ -67,7 +67,7 @@ pub(crate) fn store(status: StoreStatus) -> Store {
 /// One report of all shards'. The store is shared, so its figures are taken once.
 pub(crate) fn sum(reports: Vec<ShardReport>) -> ShardReport {
     let mut all = ShardReport::default();
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for report in reports {
         all.connections += report.connections;
         all.sessions += report.sessions;

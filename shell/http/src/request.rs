@@ -5,7 +5,7 @@ use crate::problem::Problem;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// Default and maximum number of items on a page.
 const PAGE: usize = 100;
@@ -45,7 +45,7 @@ impl ApiRequest {
 }
 
 /// The query of a request.
-pub(crate) struct Parameters(BTreeMap<String, String>);
+pub(crate) struct Parameters(SortedMap<String, String>);
 
 impl Parameters {
     pub(crate) fn of(uri: &Uri) -> Parameters {
@@ -70,7 +70,7 @@ impl Parameters {
 
     /// Removes a parameter, and returns a query that has only that one.
     pub(crate) fn split_off(&mut self, key: &str) -> Parameters {
-        Parameters(self.0.remove_entry(key).into_iter().collect())
+        Parameters(self.0.remove(key).map(|value| (key.to_owned(), value)).into_iter().collect())
     }
 
     /// Returns the page size.

@@ -11,7 +11,7 @@ mod url;
 mod warning;
 
 use crate::{Error, ErrorKind};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
@@ -42,7 +42,7 @@ struct History {
     /// The index of the host that last accepted writes, and its address. These are tried first.
     primary: Option<(usize, Option<IpAddr>)>,
     /// The warnings that are in the log already, by subject.
-    logged: BTreeMap<&'static str, String>,
+    logged: SortedMap<&'static str, String>,
 }
 
 struct Settings {
@@ -106,7 +106,7 @@ impl Database {
         Ok(Database(Arc::new(Shared {
             source: Box::new(source),
             warning: LatestWarning::default(),
-            history: Mutex::new(History { settings: Arc::clone(&initial), primary: None, logged: BTreeMap::new() }),
+            history: Mutex::new(History { settings: Arc::clone(&initial), primary: None, logged: SortedMap::new() }),
             initial,
         })))
     }

@@ -3,8 +3,8 @@
 use crate::connection::runtime;
 use crate::lease::Silence;
 use crate::{Connection, Database, Error, Lease, Param, other_nodes};
+use packhorse_model::SortedMap;
 use packhorse_store::OtherNode;
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::Type;
@@ -86,7 +86,7 @@ pub struct Membership {
     address: Option<MemberAddress>,
     lease: Option<Lease>,
     announced: Option<Instant>,
-    silences: BTreeMap<String, Silence>,
+    silences: SortedMap<String, Silence>,
     other_nodes: Vec<OtherNode>,
 }
 
@@ -101,7 +101,7 @@ impl Membership {
             address,
             lease: None,
             announced: None,
-            silences: BTreeMap::new(),
+            silences: SortedMap::new(),
             other_nodes: Vec::new(),
         })
     }

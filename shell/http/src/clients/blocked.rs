@@ -5,18 +5,18 @@ use crate::problem::Problem;
 use packhorse_api::clients::BlockedState;
 use packhorse_api::status::BlockedProducers;
 use packhorse_broker::{Blocked, ClientId, Command, Reply};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{SortedMap, SortedSet};
 
 /// Maximum causes in the status, and maximum connections that it names for each.
 const MAX_CAUSES: usize = 100;
 const MAX_CONNECTIONS: usize = 10;
 
 /// The address that each blocked link waits for, or `None` for the disk.
-pub(super) struct BlockedLinks(BTreeSet<(ClientId, Option<String>)>);
+pub(super) struct BlockedLinks(SortedSet<(ClientId, Option<String>)>);
 
 impl BlockedLinks {
     pub(super) async fn fetch(app: &App) -> Result<BlockedLinks, Problem> {
-        let mut all = BTreeSet::new();
+        let mut all = SortedSet::new();
         for reply in app.gateway.ask_each(Command::Blocked).await? {
             let Reply::Blocked(causes) = reply else { return Err(refusal(reply)) };
             all.extend(causes.iter().flat_map(|cause| cause.links.iter().map(|link| (*link, cause.address.clone()))));
@@ -34,10 +34,10 @@ impl BlockedLinks {
 
 /// Merges the reports of all shards. The cause with the most producers comes first.
 pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
-    let mut by_address = BTreeMap::<_, Vec<_>>::new();
+    let mut by_address = SortedMap::<_, Vec<_>>::new();
     reports.iter().for_each(|report| by_address.entry(&report.address).or_default().extend(&report.links));
     let summary = |(address, links): (&Option<String>, Vec<&ClientId>)| {
-        let connections: BTreeSet<_> = links.iter().map(|link| link.connection).collect();
+        let connections: SortedSet<_> = links.iter().map(|link| link.connection).collect();
         let connections = connections.iter().take(MAX_CONNECTIONS).map(u64::to_string).collect();
         BlockedProducers { address: address.clone(), producers: links.len() as u64, connections }
     };

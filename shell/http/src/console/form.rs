@@ -3,11 +3,11 @@
 use crate::problem::Problem;
 use axum::body::Body;
 use axum::http::StatusCode;
+use packhorse_model::SortedMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
-pub(super) struct Fields(BTreeMap<String, String>);
+pub(super) struct Fields(SortedMap<String, String>);
 
 impl Fields {
     pub(super) fn parse(encoded: &[u8]) -> Fields {

@@ -4,8 +4,8 @@ use super::Console;
 use crate::monitoring::survey;
 use crate::problem::Problem;
 use packhorse_broker::{Counters, QueueFilter, QueueOrder, Survey, SurveyQuery};
-use packhorse_model::QueueId;
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{QueueId, SortedMap};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ impl Sample {
 
 /// The key `None` is the whole broker.
 #[derive(Default)]
-pub(super) struct History(Mutex<BTreeMap<Option<QueueId>, VecDeque<Sample>>>);
+pub(super) struct History(Mutex<SortedMap<Option<QueueId>, VecDeque<Sample>>>);
 
 impl History {
     fn record(&self, samples: impl Iterator<Item = (Option<QueueId>, Sample)>) {

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use packhorse_access::{Access, PasswordHash, Principal, Token};
 use packhorse_auth::new_token;
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
@@ -31,7 +31,7 @@ impl Session {
 
 pub(super) struct Sessions {
     /// Keyed by the cookie's digest, so that the time of a lookup reveals nothing.
-    by_digest: Mutex<BTreeMap<[u8; 32], Session>>,
+    by_digest: Mutex<SortedMap<[u8; 32], Session>>,
     csrf_key: String,
 }
 
@@ -40,7 +40,7 @@ impl Sessions {
         Sessions { by_digest: Mutex::default(), csrf_key: new_token() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Session>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<[u8; 32], Session>> {
         self.by_digest.lock().expect("a panic ends the process")
     }
 

@@ -7,9 +7,8 @@ use crate::problem::Problem;
 use crate::{network, settings_json};
 use futures_util::future::try_join_all;
 use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
-use packhorse_model::{Address, QueueName, ShardId};
+use packhorse_model::{Address, QueueName, ShardId, SortedMap};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 
 /// Returns everything that outlasts a restart and is not from the configuration file.
 pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
@@ -32,8 +31,8 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
     Ok(queues.into_iter().map(|(name, state)| Definition::Queue(name, state)).chain(others).collect())
 }
 
-async fn queue_states(app: &App) -> Result<BTreeMap<String, QueueState>, Problem> {
-    let mut states = BTreeMap::new();
+async fn queue_states(app: &App) -> Result<SortedMap<String, QueueState>, Problem> {
+    let mut states = SortedMap::new();
     for shard in (0..app.gateway.shards()).map(ShardId) {
         let mut after = Some(String::new());
         while after.is_some() {

@@ -8,9 +8,8 @@ use crate::problem::Problem;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{Command, MessageCommand, NetworkCommand, Reply, SettingsCommand, TopicCommand, TopicReply};
-use packhorse_model::PolicySetting;
+use packhorse_model::{PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
-use std::collections::{BTreeMap, BTreeSet};
 
 fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
     let [old, new] = [existing, wanted].map(|definition| match definition {
@@ -31,7 +30,7 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
         let [old, new] = [&old, &new].map(|fields| fields.get(setting).cloned().unwrap_or_default());
         (old != new).then(|| Difference { definition: wanted.identity(), setting: setting.clone(), old, new })
     };
-    old.keys().chain(new.keys()).collect::<BTreeSet<_>>().into_iter().filter_map(difference).collect()
+    old.keys().chain(new.keys()).collect::<SortedSet<_>>().into_iter().filter_map(difference).collect()
 }
 
 pub(super) struct Change {
@@ -45,7 +44,7 @@ pub(super) fn plan(
     wanted: Vec<(usize, Definition)>,
     current: Vec<Definition>,
 ) -> Result<(Vec<Change>, Imported), Problem> {
-    let current: BTreeMap<_, _> = current.into_iter().map(|definition| (definition.identity(), definition)).collect();
+    let current: SortedMap<_, _> = current.into_iter().map(|definition| (definition.identity(), definition)).collect();
     let (mut changes, mut summary) = (Vec::new(), Imported::default());
     for (line, definition) in wanted {
         let identity = definition.identity();

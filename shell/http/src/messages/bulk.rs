@@ -13,8 +13,7 @@ use futures_util::future::join_all;
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
 use packhorse_api::operations::{Operation, OperationKind};
 use packhorse_broker::{MessageReport, Removal, Scan};
-use packhorse_model::{QueueId, Sequence};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 
 /// Maximum origins to which a retry returns messages at once. Their commands share flushes.
 const CONCURRENT_ORIGINS: usize = 256;
@@ -123,7 +122,7 @@ struct Job {
     removal: Option<Removal>,
     remaining: u64,
     /// Origins that have refused a message. They get no later ones, which would overtake it.
-    refusals: BTreeMap<String, Problem>,
+    refusals: SortedMap<String, Problem>,
 }
 
 impl Job {
@@ -147,12 +146,12 @@ impl Job {
         };
         let (mut scan, mut filter) = conditions.parse()?;
         if let Some(sequences) = sequences {
-            let sequences: BTreeSet<_> = sequences.into_iter().map(sequence).collect::<Result<_, _>>()?;
+            let sequences: SortedSet<_> = sequences.into_iter().map(sequence).collect::<Result<_, _>>()?;
             scan.from = sequences.first().copied().unwrap_or(0);
-            scan.below = sequences.last().map_or(0, |last| last.saturating_add(1));
+            scan.below = sequences.iter().next_back().map_or(0, |last| last.saturating_add(1));
             filter.sequences = Some(sequences);
         }
-        Ok(Job { scan, filter, removal, remaining: limit.unwrap_or(u64::MAX), refusals: BTreeMap::new() })
+        Ok(Job { scan, filter, removal, remaining: limit.unwrap_or(u64::MAX), refusals: SortedMap::new() })
     }
 
     async fn run(mut self, queue: QueueHandle, id: QueueId, progress: Progress) -> Result<(), Problem> {
@@ -198,7 +197,7 @@ impl Job {
         batch: &[MessageReport],
         progress: &Progress,
     ) -> Result<(), Problem> {
-        let mut by_origin = BTreeMap::<String, Vec<Sequence>>::new();
+        let mut by_origin = SortedMap::<String, Vec<Sequence>>::new();
         for message in batch {
             match message.overlay.dead_letter.as_ref().map(|letter| letter.address.as_str()) {
                 None => progress.skip(1, NO_ORIGIN),

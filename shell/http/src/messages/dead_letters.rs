@@ -9,8 +9,8 @@ use axum::extract::State;
 use packhorse_access::Principal;
 use packhorse_api::messages::{DeadLetterGroup, DeadLetterGroups, DeadLetterQueues};
 use packhorse_broker::{Command, Reply, Scan};
+use packhorse_model::SortedMap;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// A page ends once it has this many groups.
@@ -45,7 +45,7 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
 pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
     let (queue, started, mut scan, mut groups) =
-        (open(app, &request)?, Instant::now(), Scan::default(), BTreeMap::new());
+        (open(app, &request)?, Instant::now(), Scan::default(), SortedMap::new());
     scan.from = page_start(&request.query)?;
     let next = loop {
         let slice = queue.advance(&mut scan).await?;

@@ -4,8 +4,7 @@ use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, json};
 use crate::problem::Problem;
 use crate::request::Parameters;
 use packhorse_broker::{MessageReport, MessageState, Scan, Selector};
-use packhorse_model::{Reason, Sequence};
-use std::collections::BTreeSet;
+use packhorse_model::{Reason, Sequence, SortedSet};
 use utoipa::IntoParams;
 
 /// The first name of each state is the one that responses use.
@@ -90,7 +89,7 @@ pub(super) struct Filter {
     selector: Option<Selector>,
     /// In lowercase.
     search: Option<String>,
-    pub(super) sequences: Option<BTreeSet<Sequence>>,
+    pub(super) sequences: Option<SortedSet<Sequence>>,
 }
 
 impl Filter {

@@ -8,8 +8,7 @@ use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_api::queues::Paused;
 use packhorse_broker::{Command, MessageCommand, Reply};
-use packhorse_model::QueueId;
-use std::collections::BTreeSet;
+use packhorse_model::{QueueId, SortedSet};
 
 /// Pause a queue
 ///
@@ -40,8 +39,8 @@ async fn set(app: Shared, request: ApiRequest, paused: bool) -> Answer<Paused> {
 }
 
 /// Returns those of the queues that are paused.
-pub(crate) async fn among(app: &App, queues: Vec<QueueId>) -> Result<BTreeSet<QueueId>, Problem> {
-    let mut paused = BTreeSet::new();
+pub(crate) async fn among(app: &App, queues: Vec<QueueId>) -> Result<SortedSet<QueueId>, Problem> {
+    let mut paused = SortedSet::new();
     // As in `Caller::command`, a gateway that is embedded without the runtime gets only the plain queue commands.
     if app.node.accounts().is_some() {
         for reply in app.gateway.ask_each(Command::QueuesPaused(queues)).await? {

@@ -2,8 +2,8 @@
 
 use super::options::{OPTIONS, Support, known};
 use super::service;
+use packhorse_model::SortedMap;
 use percent_encoding::percent_decode_str;
-use std::collections::BTreeMap;
 
 /// Looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -27,7 +27,7 @@ const MISPLACED: &str = "an option is misplaced: begin the options with ?, separ
 
 /// Connection options by their libpq names, each with the variable that it came from, if any. No value is empty.
 #[derive(Default)]
-pub(super) struct Options(BTreeMap<&'static str, (String, Option<&'static str>)>);
+pub(super) struct Options(SortedMap<&'static str, (String, Option<&'static str>)>);
 
 /// Returns what follows the scheme of a PostgreSQL URL.
 pub(super) fn strip_scheme(url: &str) -> Option<&str> {

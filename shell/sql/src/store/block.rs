@@ -15,11 +15,10 @@ use crate::connection::Param;
 use crate::error::Error;
 use crate::fence::{Fence, Transaction};
 use bytes::Bytes;
-use packhorse_model::{EntryKey, Head, QueueId, Sequence};
+use packhorse_model::{EntryKey, Head, QueueId, Sequence, SortedMap};
 use packhorse_store::{Run, Runs};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 use std::ops::{Not, Range};
 use tokio_postgres::types::Type;
 
@@ -178,7 +177,7 @@ pub(super) fn json(value: &impl Serialize) -> Box<RawValue> {
 #[derive(Default)]
 pub(super) struct Block {
     /// By queue, the last step that touches each message, counted over all rounds.
-    touched: BTreeMap<u64, Runs<i32>>,
+    touched: SortedMap<u64, Runs<i32>>,
     rounds: i32,
     /// An upper bound for the changes to messages.
     rows: u64,

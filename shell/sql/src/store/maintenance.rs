@@ -4,8 +4,8 @@ use super::reader::Reader;
 use super::writer::Write;
 use super::{Tasks, outbox, pages};
 use crate::Error;
+use packhorse_model::SortedMap;
 use packhorse_store::OutboxRequest;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
@@ -30,7 +30,7 @@ const OLDEST_SNAPSHOT: &str = "
 
 /// The conditions in the database that need an operator.
 #[derive(Clone, Default)]
-pub struct Alarms(Arc<Mutex<BTreeMap<&'static str, String>>>);
+pub struct Alarms(Arc<Mutex<SortedMap<&'static str, String>>>);
 
 impl Alarms {
     /// Returns the code and text of each current alarm.
@@ -46,7 +46,7 @@ impl Alarms {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<&'static str, String>> {
         self.0.lock().expect("a panic ends the process")
     }
 }

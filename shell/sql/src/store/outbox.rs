@@ -9,10 +9,9 @@ use super::shared::Completion;
 use super::writer::Write;
 use crate::fence::Transaction;
 use crate::{Error, Param, other_nodes};
-use packhorse_model::ShardId;
+use packhorse_model::{ShardId, SortedMap};
 use packhorse_store::{Event, OutboxEvent, OutboxRequest};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -104,7 +103,7 @@ pub(super) struct Finished {
 /// The writer's side: the rows that the broker has fetched and no block has deleted.
 #[derive(Default)]
 pub(super) struct InFlight {
-    rows: BTreeMap<u64, Uuid>,
+    rows: SortedMap<u64, Uuid>,
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -135,7 +134,7 @@ struct Poller<'a> {
     tasks: &'a Tasks,
     reader: &'a Mutex<Reader>,
     /// The addresses that the broker has not closed, each with the rows of its unfinished fetch.
-    offered: BTreeMap<Arc<str>, Vec<u64>>,
+    offered: SortedMap<Arc<str>, Vec<u64>>,
     /// Where the next poll continues.
     last_address: String,
 }
@@ -145,7 +144,7 @@ pub(super) async fn run(
     reader: &Mutex<Reader>,
     mut requests: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
 ) -> Result<(), Error> {
-    let mut poller = Poller { tasks, reader, offered: BTreeMap::new(), last_address: String::new() };
+    let mut poller = Poller { tasks, reader, offered: SortedMap::new(), last_address: String::new() };
     let mut next_poll = Instant::now() + POLL_INTERVAL;
     loop {
         tokio::select! {

@@ -10,9 +10,8 @@ use super::reader::{PAGE_ROWS, Reader, parse_row};
 use super::summary::{PageKey, PageSummary};
 use super::writer::Write;
 use crate::{Error, Param};
-use packhorse_model::{EntryKey, QueueId, Sequence};
+use packhorse_model::{EntryKey, QueueId, Sequence, SortedMap, SortedSet};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
@@ -46,9 +45,9 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Pages {
     span: u64,
-    stored: BTreeSet<PageKey>,
-    reading: BTreeSet<PageKey>,
-    pending: BTreeMap<PageKey, Pending>,
+    stored: SortedSet<PageKey>,
+    reading: SortedSet<PageKey>,
+    pending: SortedMap<PageKey, Pending>,
     changes: Option<PageChanges>,
 }
 
@@ -129,11 +128,9 @@ impl Pages {
     }
 
     fn invalidate(&mut self, keys: RangeInclusive<PageKey>) {
-        let stored = self
-            .stored
-            .extract_if(keys.clone(), |_| true)
-            .inspect(|key| self.changes.get_or_insert_default().dropped.push(*key));
-        for key in stored.chain(self.reading.extract_if(keys, |_| true)) {
+        let stored =
+            self.stored.extract(keys.clone()).inspect(|key| self.changes.get_or_insert_default().dropped.push(*key));
+        for key in stored.chain(self.reading.extract(keys)) {
             self.pending.insert(key, Pending { touched: Instant::now(), growth: 0, was_read: true });
         }
     }

@@ -3,9 +3,9 @@
 use super::block::{Block, STEP_ROWS, json};
 use super::reader::Reader;
 use crate::error::Error;
+use packhorse_model::{SortedMap, SortedSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
 /// A row whose fields are named after the table's columns.
@@ -33,22 +33,22 @@ pub(super) struct Versioned<R> {
 pub(super) struct Table<R: Row> {
     node: i32,
     /// Each row with its version, which is meaningless while the key is in `unwritten`.
-    rows: BTreeMap<R::Key, (u64, R)>,
-    by_age: BTreeSet<((u64, u64), R::Key)>,
-    unwritten: BTreeSet<R::Key>,
+    rows: SortedMap<R::Key, (u64, R)>,
+    by_age: SortedSet<((u64, u64), R::Key)>,
+    unwritten: SortedSet<R::Key>,
     dropped: Vec<u64>,
     last_version: u64,
 }
 
 impl<R: Row> Table<R> {
     pub(super) async fn read(reader: &mut Reader) -> Result<Table<R>, Error> {
-        let (mut rows, mut by_age) = (BTreeMap::new(), BTreeSet::new());
+        let (mut rows, mut by_age) = (SortedMap::new(), SortedSet::new());
         let keep = |version, row: R| {
             by_age.extend(row.age().map(|age| (age, row.key())));
             rows.insert(row.key(), (version, row));
         };
         let last_version = reader.read_table(R::TABLE, keep).await?;
-        Ok(Table { node: reader.node(), rows, by_age, unwritten: BTreeSet::new(), dropped: Vec::new(), last_version })
+        Ok(Table { node: reader.node(), rows, by_age, unwritten: SortedSet::new(), dropped: Vec::new(), last_version })
     }
 
     pub(super) fn get(&self, key: &R::Key) -> Option<&R> {

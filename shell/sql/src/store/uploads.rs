@@ -2,9 +2,9 @@
 
 use super::block::Block;
 use super::shared::Completion;
-use packhorse_model::{LargeId, ShardId};
+use packhorse_model::{LargeId, ShardId, SortedMap};
 use packhorse_store::{Event, LargeOp};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 const BYTES_PER_BLOCK: usize = 1 << 20;
 /// A read fetches whole rows in order to verify them.
@@ -14,7 +14,7 @@ const BYTES_PER_ROW: usize = 128 << 10;
 pub(super) struct Uploads {
     waiting: VecDeque<(ShardId, LargeOp)>,
     /// The length so far of each incomplete body.
-    lengths: BTreeMap<LargeId, u64>,
+    lengths: SortedMap<LargeId, u64>,
 }
 
 impl Uploads {

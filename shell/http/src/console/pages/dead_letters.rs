@@ -8,8 +8,8 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::messages::{DeadLetterGroup as Group, DeadLetterGroups, DeadLetterQueues};
+use packhorse_model::SortedMap;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// The dead letters of one reason in one queue.
 struct Reason {
@@ -46,7 +46,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
 /// Each page of the API counts a part of the queue, so a group can occur several times.
 fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
-    let mut reasons: BTreeMap<String, BTreeMap<String, Group>> = BTreeMap::new();
+    let mut reasons: SortedMap<String, SortedMap<String, Group>> = SortedMap::new();
     for group in groups {
         let merge = |sum: &mut Group| {
             sum.messages += group.messages;

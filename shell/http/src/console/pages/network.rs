@@ -7,7 +7,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, LanePage, Progress};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// The height that the map gives each neighbor, in SVG units.
 const ROW_HEIGHT: usize = 76;
@@ -89,7 +89,7 @@ fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane])
         progress: bridge.progress.clone(),
     });
     // Bridges that other brokers define are known only through their lanes.
-    let mut foreign: BTreeMap<(&str, &str), Progress> = BTreeMap::new();
+    let mut foreign: SortedMap<(&str, &str), Progress> = SortedMap::new();
     for lane in lanes {
         if let Some(name) = lane.bridge.as_deref().filter(|name| bridges.iter().all(|own| own.name != *name)) {
             foreign

@@ -8,9 +8,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
 use packhorse_amqp10::message::{BodySection, Header, MessageView, Section, write_data, write_sequence, write_value};
 use packhorse_content::{NewMessage, Original, StoredMessage, lenient_limits};
-use packhorse_model::{DeadLetter, QueueName, Reason};
+use packhorse_model::{DeadLetter, QueueName, Reason, SortedMap};
 use serde_json::Value as Json;
-use std::collections::BTreeMap;
 
 /// The fields of an export, apart from those of [`Original::ALL`].
 const FIELDS: [&str; 22] = [
@@ -269,7 +268,8 @@ fn put_items<'a>(list: &mut ValueWriter<'_>, items: &[Json], mut originals: impl
 }
 
 fn put_map(out: &mut Vec<u8>, object: &Object, original: Option<Map<'_>>, put_key: fn(&mut Vec<u8>, &str)) {
-    let originals: BTreeMap<_, _> = original.unwrap_or_default().iter().map(|pair| (key_text(&pair.0), pair)).collect();
+    let originals: SortedMap<_, _> =
+        original.unwrap_or_default().iter().map(|pair| (key_text(&pair.0), pair)).collect();
     ValueWriter::map(out, |map| {
         for (key, json) in object {
             let original = originals.get(key);

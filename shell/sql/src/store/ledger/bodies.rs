@@ -2,8 +2,8 @@
 
 use crate::store::block::{Block, Location};
 use bytes::Bytes;
+use packhorse_model::SortedMap;
 use packhorse_store::{Body, Op, Stored, TxnOp};
-use std::collections::BTreeMap;
 
 /// Shorter content is cheaper to repeat than to share.
 const SHARE_FROM_BYTES: u32 = 256;
@@ -16,12 +16,12 @@ pub(super) struct Bodies {
     lowest_id: i64,
     pieces: Vec<Bytes>,
     /// Content that the batch uses more than once, with its id once it is stored.
-    shared: BTreeMap<Address, Option<i64>>,
+    shared: SortedMap<Address, Option<i64>>,
 }
 
 impl Bodies {
     pub(super) fn new(lowest_id: i64) -> Bodies {
-        Bodies { lowest_id, pieces: Vec::new(), shared: BTreeMap::new() }
+        Bodies { lowest_id, pieces: Vec::new(), shared: SortedMap::new() }
     }
 
     pub(super) fn begin_batch(&mut self, ops: &[Op], pieces: Vec<Bytes>) {

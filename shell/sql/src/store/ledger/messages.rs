@@ -6,9 +6,8 @@ use crate::store::reader::{PAGE_ROWS, Reader};
 use crate::store::recovered::Recovery;
 use crate::store::summary::page_of;
 use crate::{Error, Param};
-use packhorse_model::{EntryKey, QueueId};
+use packhorse_model::{EntryKey, QueueId, SortedMap, SortedSet};
 use packhorse_store::{OriginRun, Recovered};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use tokio_postgres::types::Type;
 
@@ -20,8 +19,8 @@ const MIN_FILL_DIVISOR: u64 = 32;
 /// What the scan of the messages collects for later.
 #[derive(Default)]
 pub(super) struct Scan {
-    pub(super) held: BTreeSet<EntryKey>,
-    pub(super) origins: BTreeMap<QueueId, Vec<OriginRun>>,
+    pub(super) held: SortedSet<EntryKey>,
+    pub(super) origins: SortedMap<QueueId, Vec<OriginRun>>,
     /// The rows read so far of one page.
     page: Vec<Message>,
 }

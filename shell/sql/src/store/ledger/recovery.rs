@@ -11,9 +11,8 @@ use crate::store::pages::Pages;
 use crate::store::reader::{PAGE_ROWS, Reader};
 use crate::store::recovered::Recovery;
 use crate::store::table::{Row, Table};
-use packhorse_model::{EntryKey, QueueId, TxnId, Xid};
+use packhorse_model::{EntryKey, QueueId, SortedMap, SortedSet, TxnId, Xid};
 use packhorse_store::{Meta, Recovered, RecoveredOp, Remember};
-use std::collections::{BTreeMap, BTreeSet};
 use tokio_postgres::types::Type;
 
 /// The circumstances of a start.
@@ -68,10 +67,10 @@ impl Ledger {
     async fn recover_work(
         &mut self,
         reader: &mut Reader,
-        held: &BTreeSet<EntryKey>,
+        held: &SortedSet<EntryKey>,
         out: &mut Recovery,
     ) -> Result<(), Error> {
-        let xids: BTreeMap<TxnId, Xid> = self.branches.range(..).map(|branch| (branch.txn.0, branch.key())).collect();
+        let xids: SortedMap<TxnId, Xid> = self.branches.range(..).map(|branch| (branch.txn.0, branch.key())).collect();
         let recover = |version, row: WorkRow| {
             let (txn, queue) = (row.txn.0, QueueId(row.queue));
             match (xids.get(&txn), &row.work) {

@@ -6,10 +6,9 @@ use crate::store::block::{Block, json};
 use crate::store::ranges::Ranges;
 use crate::store::recovered::content;
 use crate::store::table::Versioned;
-use packhorse_model::{DuplicateId, Head, ProducerId, QueueId, Sequence, TxnId};
+use packhorse_model::{DuplicateId, Head, ProducerId, QueueId, Sequence, SortedMap, TxnId};
 use packhorse_store::{Figures, RecoveredWork, TxnOp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -86,13 +85,13 @@ impl Part {
 
 pub(super) struct Parts {
     node: i32,
-    parts: BTreeMap<(TxnId, QueueId), Part>,
+    parts: SortedMap<(TxnId, QueueId), Part>,
     last_version: u64,
 }
 
 impl Parts {
     pub(super) fn new(node: i32) -> Parts {
-        Parts { node, parts: BTreeMap::new(), last_version: 0 }
+        Parts { node, parts: SortedMap::new(), last_version: 0 }
     }
 
     /// Records a row that the database has, or is about to get. Versions must ascend.
