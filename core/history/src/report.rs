@@ -5,6 +5,7 @@
 
 use crate::event::MessageId;
 use crate::jsonl::put_json_string;
+use packhorse_model::sort_by_key;
 use std::fmt;
 
 /// An invariant that the checker verifies, described by its violation.
@@ -266,7 +267,7 @@ impl Report {
     }
 
     pub(crate) fn sort(&mut self) {
-        self.violations.sort_by_key(|violation| violation.invariant);
+        sort_by_key(&mut self.violations, |violation| violation.invariant);
     }
 
     /// The report as one JSON object: `violations_total`, `invariants` and `judged` (code → count), `totals`, `violations`, `notes`.

@@ -35,7 +35,7 @@ use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
 use crate::supply::Supply;
 use bytes::Bytes;
 use files::Files;
-use packhorse_model::{LargeId, Now, SortedMap};
+use packhorse_model::{LargeId, Now, SortedMap, sort_by_key};
 use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
 use scan::{LogEnd, Scan, Window, apply_error, content_at, unknown_record};
 
@@ -482,7 +482,7 @@ impl Checkpoint {
                 Some(Ok(header)) => headers.push((header, slot, size)),
             }
         }
-        headers.sort_by_cached_key(|(header, ..)| u64::MAX - header.number);
+        sort_by_key(&mut headers, |(header, ..)| std::cmp::Reverse(header.number));
         for (header, slot, size) in headers {
             // Do not allocate or read more than the file holds.
             if header.length > size.saturating_sub(UNIT) {

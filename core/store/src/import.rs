@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{
     BrokerId, Content, EntryKey, LaneId, LaneRole, QueueId, QueueName, QueueSettings, ShardId, Token, TxnId, Xid,
+    sort_by_key,
 };
 
 const BATCH_BYTES: usize = 2 << 20;
@@ -76,7 +77,7 @@ impl<T: ImportTarget> Importer<T> {
     /// Adds everything that is not a message, and writes the last batch.
     pub fn finish(mut self, mut facts: Vec<Recovered>) -> Result<T, T::Error> {
         // A completed xid may have been prepared again.
-        facts.sort_by_cached_key(|fact| u64::from(matches!(fact, Recovered::Branch(_))));
+        sort_by_key(&mut facts, |fact| matches!(fact, Recovered::Branch(_)));
         facts.into_iter().try_for_each(|fact| self.add_fact(fact))?;
         self.batch.push(Op::QueueDelete { id: SCRATCH_QUEUE });
         self.submit().map(|()| self.target)
@@ -225,7 +226,7 @@ impl<T: ImportTarget> Importer<T> {
         RecoveredLane { id, epoch: current, label, mut open }: RecoveredLane,
     ) -> Result<(), T::Error> {
         let mut ops = vec![LaneOp::Open { epoch: current, label: label.clone() }, LaneOp::Close { up_to: current }];
-        open.sort_by_cached_key(|open| u64::from(open.epoch == current));
+        sort_by_key(&mut open, |open| open.epoch == current);
         for RecoveredEpoch { epoch, floor, handovers } in open {
             ops.push(LaneOp::Open { epoch, label: label.clone() });
             ops.push(match id.role {

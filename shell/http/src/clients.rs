@@ -17,6 +17,7 @@ use packhorse_access::{Principal, Role};
 use packhorse_api::clients::{BlockedState, Connection, ConnectionPage, Link, LinkPage, Session, SessionPage};
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply};
+use packhorse_model::sort_by_key;
 use utoipa::IntoParams;
 
 /// A report, and whether its producers are blocked.
@@ -70,7 +71,7 @@ async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Pro
         let Reply::Clients(reports) = reply else { return Err(refusal(reply)) };
         all.extend(reports);
     }
-    all.sort_by_key(|report| report.id);
+    sort_by_key(&mut all, |report| report.id);
     Ok(all)
 }
 

@@ -12,7 +12,7 @@ use packhorse_api::queues::{Queue, QueuePage, Removed};
 use packhorse_api::settings::Settings;
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
-use packhorse_model::{Address, ShardId};
+use packhorse_model::{Address, ShardId, sort_by};
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
 pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem> {
@@ -44,7 +44,7 @@ pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answ
         more |= page.more;
         reports.extend(page.queues);
     }
-    reports.sort_by(|a, b| a.name.cmp(&b.name));
+    sort_by(&mut reports, |a, b| a.name.cmp(&b.name));
     more |= reports.len() > limit;
     reports.truncate(limit);
     let next = reports.last().filter(|_| more).map(|last| last.name.clone());

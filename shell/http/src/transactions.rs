@@ -15,7 +15,7 @@ use packhorse_api::transactions::{
     Contents, Decided, DecisionArguments, ForgetArguments, Shown, TransactionKind, TransactionPage,
 };
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
-use packhorse_model::{QueueId, Xid};
+use packhorse_model::{QueueId, Xid, sort_by_key};
 pub(crate) use shapes::figures;
 use utoipa::IntoParams;
 
@@ -73,7 +73,7 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
         let Reply::Transactions(page) = reply else { return Err(refusal(reply)) };
         all.extend(page.transactions);
     }
-    all.sort_by_key(|report| report.view.txn);
+    sort_by_key(&mut all, |report| report.view.txn);
     let more = all.len() > limit;
     all.truncate(limit);
     Ok(TransactionPage { more, ..shapes::page(all, None) })

@@ -3,6 +3,7 @@
 use super::{Pump, Session};
 use crate::command::{ClientFilter, ClientId, ClientReport, ConnectionReport, LinkReport};
 use crate::links::{Broker, Producer};
+use packhorse_model::sort_by_key;
 
 /// The connection itself, one of its sessions or one of its links.
 pub(crate) struct Part<'a> {
@@ -46,7 +47,7 @@ impl Session {
                 && filter.after < Some(id(part.number))
                 && (filter.ids.is_empty() || filter.ids.contains(&id(part.number)))
         });
-        parts.sort_unstable_by_key(|part| part.number);
+        sort_by_key(&mut parts, |part| part.number);
         let describe_link = move |LinkPart { end, session, name, credit }| {
             let report = match end {
                 LinkEnd::Producer(producer, unconfirmed) => {

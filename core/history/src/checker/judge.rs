@@ -17,6 +17,7 @@ use super::operators::Reached;
 use super::record::Record;
 use crate::event::MessageId;
 use crate::report::{Evidence, Invariant, Report, Totals, Violation};
+use packhorse_model::sort_by_key;
 
 /// How many preceding deliveries of the same message each delivery is compared with.
 const NEIGHBORS: usize = 32;
@@ -146,7 +147,7 @@ fn never_sent(record: &Record, report: &mut Report) {
         record.violation(report, Invariant::Phantom, None, Some(queue), &[("received", place)], what);
     }
     let mut orphans: Vec<_> = record.messages.orphans.iter().collect();
-    orphans.sort_by_key(|(id, _)| **id);
+    sort_by_key(&mut orphans, |(id, _)| **id);
     let mut receipts = Vec::new();
     for (id, seen) in orphans {
         record.messages.collect(*seen, &mut receipts);

@@ -6,7 +6,7 @@ use super::brokers::Brokers;
 use super::consumers::Consumers;
 use super::messages::Place;
 use crate::event::Counters;
-use packhorse_model::Map;
+use packhorse_model::{Map, sort_by_key};
 
 /// A period in which a queue delivered nothing, although a consumer had credit and all processes were running.
 #[derive(Clone, Copy, Debug)]
@@ -164,7 +164,7 @@ impl Queues {
     pub(crate) fn finish(&mut self) {
         for queue in &mut self.all {
             queue.drained.sort_unstable();
-            queue.readings.sort_by_key(|reading| reading.at);
+            sort_by_key(&mut queue.readings, |reading| reading.at);
             queue.quiet =
                 queue.readings.iter().filter(|reading| reading.counters.quiet).map(|reading| reading.at).collect();
         }

@@ -4,7 +4,7 @@ use super::item::code;
 use crate::bytes_io::put_u64;
 use crate::record::lanes::{put_lane, put_origins};
 use crate::record::{close, open};
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, sort_by_key};
 use packhorse_store::{LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
 
 /// Writes the operations that rebuild a lane.
@@ -12,7 +12,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
     let RecoveredLane { id, epoch: current, label, mut open } = lane;
     let is_closed = open.iter().all(|open| open.epoch != current);
     // The epoch that is opened last becomes the current one.
-    open.sort_by_cached_key(|open| u64::from(open.epoch == current));
+    sort_by_key(&mut open, |open| open.epoch == current);
     for RecoveredEpoch { epoch, floor, handovers } in open {
         put_lane(out, id, &LaneOp::Open { epoch, label: label.clone() });
         put_lane(out, id, &LaneOp::Leave { epoch, floor, handovers });

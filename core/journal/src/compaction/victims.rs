@@ -2,7 +2,7 @@
 
 use crate::block::UNIT;
 use crate::record::ENQUEUE_BYTES;
-use packhorse_model::{Map, SortedSet};
+use packhorse_model::{Map, SortedSet, sort_by_key};
 
 /// A pass takes further victims only up to this many bodies.
 const PASS_BODIES: u64 = 1 << 17;
@@ -54,7 +54,7 @@ impl Selector {
             return SortedSet::new();
         }
         // Equally sparse segments keep their order, which is by id.
-        sparse.sort_by_cached_key(|s| s.weight() * 1024 / s.size);
+        sort_by_key(&mut sparse, |s| s.weight() * 1024 / s.size);
         let (mut victims, mut weight, mut bodies) = (SortedSet::new(), 0, 0);
         for segment in sparse {
             (weight, bodies) = (weight + segment.weight(), bodies + segment.bodies);

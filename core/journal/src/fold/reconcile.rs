@@ -6,7 +6,9 @@ use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::StoredWork;
-use packhorse_model::{ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId};
+use packhorse_model::{
+    ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId, sort_by_key,
+};
 use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
 use std::sync::Arc;
 
@@ -91,7 +93,7 @@ impl Fold {
         let keys = self.index.values.iter_after(None).filter_map(|value| value.key[..].try_into().ok());
         let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
-        ids.sort_by_cached_key(|id| u64::MAX - id.serial());
+        sort_by_key(&mut ids, |id| std::cmp::Reverse(id.serial()));
         let (mut names, mut renamed) = (SortedSet::new(), Map::default());
         for id in ids {
             let name = self.queue_name(id).as_str().to_owned();

@@ -9,6 +9,7 @@ use crate::fold::Fold;
 use crate::io::{Dir, DiskOp, FileName};
 use crate::segment::{HeaderState, SegmentHeader};
 use crate::supply::Supply;
+use packhorse_model::sort_by_key;
 
 /// This many of the last segments may hold a block whose flush failed: two with blocks, and those that were ready or
 /// skipped.
@@ -132,7 +133,7 @@ impl Files {
             }
             files.segments.push(Found { header, size, blocks, cold });
         }
-        files.segments.sort_by_cached_key(|s| u64::from(s.header.id));
+        sort_by_key(&mut files.segments, |s| s.header.id);
         Ok(files)
     }
 }

@@ -12,7 +12,7 @@ use crate::io::{BlockingDisk, Dir, FileName, Slot, Subject};
 use crate::page::Extent;
 use crate::segment::{HeaderState, SegmentHeader, decode_store};
 use bytes::Bytes;
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, sort_by_key};
 use packhorse_store::Remember;
 
 /// A file that holds a segment.
@@ -92,7 +92,7 @@ impl Layout {
 
     /// Headers take precedence over names. Among copies, the file with the proper name is used.
     fn choose_segments(&mut self, mut files: Vec<(FileName, u64, Option<SegmentHeader>)>) {
-        files.sort_by_cached_key(|(name, _, header)| {
+        sort_by_key(&mut files, |(name, _, header)| {
             header.map_or(2, |header| u64::from(*name != FileName::Segment(header.id)))
         });
         for (name, size, header) in files {

@@ -5,7 +5,7 @@ use crate::problem::Problem;
 use packhorse_api::clients::BlockedState;
 use packhorse_api::status::BlockedProducers;
 use packhorse_broker::{Blocked, ClientId, Command, Reply};
-use packhorse_model::{SortedMap, SortedSet};
+use packhorse_model::{SortedMap, SortedSet, sort_by_key};
 
 /// Maximum causes in the status, and maximum connections that it names for each.
 const MAX_CAUSES: usize = 100;
@@ -42,7 +42,7 @@ pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
         BlockedProducers { address: address.clone(), producers: links.len() as u64, connections }
     };
     let mut all: Vec<_> = by_address.into_iter().map(summary).collect();
-    all.sort_by_cached_key(|cause| std::cmp::Reverse(cause.producers));
+    sort_by_key(&mut all, |cause| std::cmp::Reverse(cause.producers));
     all.truncate(MAX_CAUSES);
     all
 }

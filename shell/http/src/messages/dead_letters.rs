@@ -9,7 +9,7 @@ use axum::extract::State;
 use packhorse_access::Principal;
 use packhorse_api::messages::{DeadLetterGroup, DeadLetterGroups, DeadLetterQueues};
 use packhorse_broker::{Command, Reply, Scan};
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 use std::time::Instant;
 
@@ -66,6 +66,6 @@ pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetter
         }
     };
     let mut groups = Vec::from_iter(groups.into_values());
-    groups.sort_by_cached_key(|group| Reverse(group.messages));
+    sort_by_key(&mut groups, |group| Reverse(group.messages));
     Ok(Json(DeadLetterGroups { groups, next }))
 }

@@ -14,7 +14,7 @@ use packhorse_broker::{
     BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState, MessageCommand,
     MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply, Scan,
 };
-use packhorse_model::{Pattern, Sequence, ShardId};
+use packhorse_model::{Pattern, Sequence, ShardId, sort_by_key};
 
 /// Explain why a queue does not move
 #[utoipa::path(
@@ -78,7 +78,7 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     };
     let circumstances = investigate(queue, &diagnosis).await?;
     let mut findings = circumstances.findings();
-    findings.sort_by_cached_key(|finding| !finding.stuck);
+    sort_by_key(&mut findings, |finding| !finding.stuck);
     let message = diagnosis.message.as_ref().map(|message| super::shapes::listed(message, &circumstances.links));
     Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
 }

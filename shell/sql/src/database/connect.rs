@@ -3,6 +3,7 @@
 use super::{Database, Host, Settings, TlsMode, passfile};
 use crate::connection::Session;
 use crate::{Error, ErrorKind};
+use packhorse_model::sort_by_key;
 use packhorse_tls::{ClientOptions, Verification};
 use std::error::Error as _;
 use std::io;
@@ -24,7 +25,7 @@ impl Database {
                 failures.push((host.to_string(), error));
                 Vec::new()
             });
-            addresses.sort_by_key(|address| *address != first_address);
+            sort_by_key(&mut addresses, |address| *address != first_address);
             for &address in &addresses {
                 match timeout(settings.connect_timeout, self.connect_to(&settings, host, address, label)).await {
                     Ok(Ok(session)) => {

@@ -12,7 +12,7 @@ use crate::links::{
 };
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
 use crate::session::Link;
-use packhorse_model::{Outcome, Pattern, QueueName, SortedMap, SortedSet};
+use packhorse_model::{Outcome, Pattern, QueueName, SortedMap, SortedSet, sort_by};
 use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, Text};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
@@ -201,7 +201,7 @@ impl Connection {
         }
         self.consumers.touch(key).expect("the consumer was just added").unopened = members.len();
         // The order decides the names of a durable composite's subscriptions.
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        sort_by(&mut members, |a, b| a.name.cmp(&b.name));
         let (mut topics, mut preceding) = (0, Vec::new());
         for member in members {
             let topic = TopicSpec {

@@ -9,6 +9,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
+use packhorse_model::sort_by_key;
 
 #[derive(Template)]
 #[template(path = "connections.html")]
@@ -30,7 +31,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut all = visit.list_all::<ConnectionPage>("/connections?limit=1000").await?;
     all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user]));
-    all.sort_by_cached_key(|one| !one.blocked.blocked);
+    sort_by_key(&mut all, |one| !one.blocked.blocked);
     Ok(Page::new("Connections", &Connections { visit, connections: table.page(all), table }))
 }
 

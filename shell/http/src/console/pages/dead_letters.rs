@@ -8,7 +8,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::messages::{DeadLetterGroup as Group, DeadLetterGroups, DeadLetterQueues};
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 
 /// The dead letters of one reason in one queue.
@@ -40,7 +40,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         let groups = visit.list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue))).await?;
         reasons.extend(by_reason(&queue, groups));
     }
-    reasons.sort_by_cached_key(|reason| Reverse(reason.messages));
+    sort_by_key(&mut reasons, |reason| Reverse(reason.messages));
     Ok(Page::new("Dead letters", &DeadLetters { visit, table, reasons }))
 }
 
@@ -56,7 +56,7 @@ fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
     }
     reasons.into_iter().map(move |(name, origins)| {
         let mut origins = Vec::from_iter(origins.into_values());
-        origins.sort_by_cached_key(|group| Reverse(group.messages));
+        sort_by_key(&mut origins, |group| Reverse(group.messages));
         Reason { queue: queue.into(), name, messages: origins.iter().map(|group| group.messages).sum(), origins }
     })
 }

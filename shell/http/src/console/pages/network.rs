@@ -7,7 +7,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, LanePage, Progress};
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, sort_by_key};
 
 /// The height that the map gives each neighbor, in SVG units.
 const ROW_HEIGHT: usize = 76;
@@ -69,7 +69,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let cluster: Cluster = visit.get("/cluster").await?;
     let bridges = visit.list_all::<BridgePage>("/bridges?limit=1000").await?;
     let mut lanes = visit.list_all::<LanePage>("/lanes?limit=1000").await?;
-    lanes.sort_by_cached_key(|lane| lane.progress.label() == "up");
+    sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
     let matching = lanes.iter().filter(|lane| table.matches(&[&lane.queue, &lane.peer])).collect();
     Ok(Page::new("Network", &Network { visit, cluster: &cluster, neighbors, lanes: table.page(matching), table }))

@@ -7,6 +7,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::config::{Config, Origin, Setting};
+use packhorse_model::sort_by_key;
 
 /// Returns a large size or duration with a unit.
 fn rounded(setting: &Setting) -> Option<String> {
@@ -28,6 +29,6 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
     let Config { mut settings } = visit.get("/config").await?;
     settings.retain(|setting| table.matches(&[&setting.name, &setting.help]));
-    settings.sort_by_cached_key(|setting| setting.origin == Origin::Default);
+    sort_by_key(&mut settings, |setting| setting.origin == Origin::Default);
     Ok(Page::new("Settings", &Settings { visit, settings }))
 }

@@ -9,6 +9,7 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
+use packhorse_model::sort_by_key;
 use std::cmp::Reverse;
 
 #[derive(Template)]
@@ -31,7 +32,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut topics = visit.list_all::<TopicPage>("/topics?limit=1000").await?;
     topics.retain(|topic| table.matches(&[&topic.name]));
-    topics.sort_by_cached_key(|topic| match table.sort {
+    sort_by_key(&mut topics, |topic| match table.sort {
         "subscriptions" => Reverse(topic.subscriptions),
         "published" => Reverse(topic.published_total),
         "unrouted" => Reverse(topic.unrouted_total),
