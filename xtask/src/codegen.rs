@@ -1,4 +1,4 @@
-//! `cargo xtask codegen`: regenerates the tables of `docs/durability-report.md` and the reference pages.
+//! `cargo xtask codegen`: regenerates the tables of `docs/durability-report.md`, the reference pages and `openapi.json`.
 
 use crate::{durability, reference, workspace};
 

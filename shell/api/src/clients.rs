@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use utoipa::ToSchema;
 
 /// Who is at the other end of a connection.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Client {
     /// Its network address.
     pub peer: String,
@@ -15,20 +15,22 @@ pub struct Client {
 }
 
 /// Whether a connection or link has a blocked producer.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BlockedState {
     /// Whether a producer waits because its destination or the data disk is full.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked: bool,
     /// The full queues and topics that it waits for.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked_by: BTreeSet<String>,
 }
 
 /// A connection of a client or another broker.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Connection {
     pub id: String,
     #[serde(flatten)]
@@ -44,7 +46,8 @@ pub struct Connection {
 }
 
 /// An AMQP session.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Session {
     pub id: String,
     pub connection: String,
@@ -54,7 +57,8 @@ pub struct Session {
 }
 
 /// A producer, a consumer, a browser or a transaction coordinator.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Link {
     pub id: String,
     pub connection: String,
@@ -78,7 +82,8 @@ pub struct Link {
 }
 
 /// One page of connections.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ConnectionPage {
     pub connections: Vec<Connection>,
     /// The `after` value for the next page; null on the last page.
@@ -86,7 +91,8 @@ pub struct ConnectionPage {
 }
 
 /// One page of sessions.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct SessionPage {
     pub sessions: Vec<Session>,
     /// The `after` value for the next page; null on the last page.
@@ -94,7 +100,8 @@ pub struct SessionPage {
 }
 
 /// One page of links.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LinkPage {
     pub links: Vec<Link>,
     /// The `after` value for the next page; null on the last page.

@@ -1,16 +1,17 @@
 //! The configuration of the broker.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The effective configuration.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Config {
     pub settings: Vec<Setting>,
 }
 
 /// One setting and the origin of its value.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Setting {
     pub name: String,
     pub value: serde_json::Value,
@@ -32,7 +33,8 @@ keywords! {
 }
 
 /// The result of a reload.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Reloaded {
     /// Settings that have changed in the file but take effect only after a restart.
     pub restart_required: Vec<String>,

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
 
 /// What an import has changed, or would change.
-#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Imported {
     /// The kind and name of each new definition.
     pub created: Vec<String>,
@@ -13,11 +13,11 @@ pub struct Imported {
     pub unchanged: u64,
     /// What differs in each updated definition.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub changes: Vec<Difference>,
     /// How doubtful values were understood.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub warnings: Vec<String>,
     /// The id of the operation that is still making these changes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,7 +25,8 @@ pub struct Imported {
 }
 
 /// One setting that an import changes. Null means that the definition does not set it.
-#[derive(Debug, Deserialize, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Difference {
     /// The kind and name, as in `updated`.
     pub definition: String,

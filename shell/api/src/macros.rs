@@ -57,8 +57,10 @@ macro_rules! keywords {
             }
         }
 
+        #[cfg(feature = "schema")]
         impl utoipa::ToSchema for $name {}
 
+        #[cfg(feature = "schema")]
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
                 let schema = utoipa::openapi::ObjectBuilder::new().schema_type(utoipa::openapi::Type::String);

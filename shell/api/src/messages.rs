@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
 
 /// A message in a queue.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Message {
     pub sequence: String,
     /// `ready`, `scheduled`, `acquired`, `removing`, `moving`, `damaged` or `staged`.
@@ -30,7 +30,7 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
     #[serde(flatten)]
-    #[schema(value_type = MessageFields)]
+    #[cfg_attr(feature = "schema", schema(value_type = MessageFields))]
     pub fields: Map<String, Value>,
 }
 
@@ -42,7 +42,8 @@ impl Message {
 }
 
 /// The consumer that has not settled a message. Only viewers and administrators see who that is.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Holder {
     pub link: String,
     pub connection: String,
@@ -55,7 +56,8 @@ pub struct Holder {
 }
 
 /// One page of messages.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MessagePage {
     pub messages: Vec<Message>,
     /// The `after` value for the next page; null on the last page. A page before the last may be short or empty.
@@ -63,7 +65,8 @@ pub struct MessagePage {
 }
 
 /// The result of sending or retrying one message.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Enqueued {
     /// The queue that has the message now.
     pub name: String,
@@ -71,15 +74,16 @@ pub struct Enqueued {
 }
 
 /// The content of a message.
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct MessageFields {
     /// Text, `{"base64": "…"}` for binary data, or any other JSON for an AMQP value.
     pub body: Option<Value>,
     /// Application properties.
-    #[schema(value_type = Option<Object>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<Object>))]
     pub properties: Option<Map<String, Value>>,
     /// Message annotations.
-    #[schema(value_type = Option<Object>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<Object>))]
     pub annotations: Option<Map<String, Value>>,
     /// Whether the message survives a restart; true by default.
     pub durable: Option<bool>,
@@ -108,7 +112,8 @@ pub struct MessageFields {
 }
 
 /// Why and from where a message was dead-lettered.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct DeadLetter {
     pub reason: String,
     /// The error that a consumer gave.
@@ -142,7 +147,8 @@ impl ExportError {
 }
 
 /// Which messages to act on. Those that arrive after the operation has begun are left alone.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BulkArguments {
     /// The destination, which a move requires. For a retry it replaces each message's origin.
@@ -174,7 +180,8 @@ pub struct BulkArguments {
 }
 
 /// A sequence number.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum SequenceNumber {
     Number(u64),
@@ -182,13 +189,15 @@ pub enum SequenceNumber {
 }
 
 /// The dead-letter and expiry queues that have messages.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct DeadLetterQueues {
     pub queues: Vec<String>,
 }
 
 /// The dead letters of a queue.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct DeadLetterGroups {
     /// The largest group comes first.
     pub groups: Vec<DeadLetterGroup>,
@@ -197,7 +206,8 @@ pub struct DeadLetterGroups {
 }
 
 /// Dead letters with the same reason and origin.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct DeadLetterGroup {
     pub reason: String,
     /// The queue that they came from.
@@ -209,7 +219,8 @@ pub struct DeadLetterGroup {
 }
 
 /// Why a queue or a message does not move.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Explanation {
     /// The queue. For the cause `dead-lettered`, the one that has the message now.
     pub queue: String,
@@ -222,7 +233,8 @@ pub struct Explanation {
 }
 
 /// One reason why messages wait.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Finding {
     /// `empty`, `delivering`, `paused`, `no-consumer`, `no-credit`, `slow-consumer`, `no-matching-selector`,
     /// `refused`, `group-owner`, `exclusive-consumer`, `held`, `scheduled`, `in-transaction`, `in-doubt`, `moving`,

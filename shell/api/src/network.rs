@@ -1,10 +1,10 @@
 //! Bridges, lanes and the cluster.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The state and statistics of a lane, or of all lanes of a bridge or node. Totals restart with the process.
-#[derive(Clone, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Progress {
     /// `connecting`, `handshaking`, `up`, `refused` or `disabled`.
     pub state: String,
@@ -35,7 +35,8 @@ pub struct Progress {
 }
 
 /// A bridge: its state, and the fields of `BridgeArguments` without the password.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Bridge {
     pub name: String,
     pub peer: String,
@@ -67,7 +68,8 @@ pub struct Bridge {
 }
 
 /// One page of bridges.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BridgePage {
     pub bridges: Vec<Bridge>,
     /// The `after` value of the next page; null on the last one.
@@ -75,16 +77,17 @@ pub struct BridgePage {
 }
 
 /// The definition of a bridge.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BridgeArguments {
     /// Must match the path, if given.
     pub name: Option<String>,
     /// `amqp://[USER:PASSWORD@]HOST:PORT`, or `amqps://…` for TLS.
-    #[schema(required = true, nullable = false)]
+    #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
     pub peer: Option<String>,
     /// The queues to forward.
-    #[schema(required = true, nullable = false)]
+    #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
     pub include: Option<Patterns>,
     /// The queues to leave out.
     pub exclude: Option<Patterns>,
@@ -95,17 +98,17 @@ pub struct BridgeArguments {
     /// `auto` (the default), `lanes` or `amqp`.
     pub protocol: Option<String>,
     /// How many hops from its first broker the bridge may take a message.
-    #[schema(value_type = Option<u8>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u8>))]
     pub max_hops: Option<u64>,
     /// Maximum unconfirmed messages per queue.
-    #[schema(value_type = Option<u32>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub window: Option<u64>,
     /// Whether a dynamic bridge leaves messages to local consumers.
     pub prefer_local: Option<bool>,
     /// Overrides the user in `peer`.
     pub user: Option<String>,
     /// Overrides the password in `peer`. No response contains it.
-    #[schema(write_only)]
+    #[cfg_attr(feature = "schema", schema(write_only))]
     pub password: Option<String>,
     /// PEM file on the broker's machine with the authorities to trust.
     pub ca_file: Option<String>,
@@ -122,7 +125,8 @@ pub struct BridgeArguments {
 }
 
 /// Address patterns: `.` separates segments, `*` matches one segment and `#` any number.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum Patterns {
     List(Vec<String>),
@@ -145,26 +149,29 @@ impl Patterns {
 }
 
 /// A bridge that was removed.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct RemovedBridge {
     pub name: String,
     /// Messages that stay withheld, because the peer was not connected and may have them.
     pub held: u64,
     /// Topic messages that waited for the bridge, and were discarded with `force`.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub discarded: u64,
 }
 
 /// The result of discarding stranded messages.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Discarded {
     /// The number of messages.
     pub discarded: u64,
 }
 
 /// This broker's end of a lane, which moves the messages of one queue to one other broker.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Lane {
     pub id: String,
     /// The local queue.
@@ -184,7 +191,8 @@ pub struct Lane {
 }
 
 /// One page of lanes.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LanePage {
     pub lanes: Vec<Lane>,
     /// The `after` value of the next page; null on the last one.
@@ -192,7 +200,8 @@ pub struct LanePage {
 }
 
 /// The cluster as this node sees it.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Cluster {
     /// Null if the node is in no cluster.
     pub name: Option<String>,
@@ -212,7 +221,8 @@ pub struct Cluster {
 }
 
 /// Another node, or a seed that has not answered.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct ClusterPeer {
     pub node: Option<String>,
     pub broker_id: Option<String>,
@@ -222,16 +232,18 @@ pub struct ClusterPeer {
 }
 
 /// The peer to abandon.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AbandonArguments {
     /// A node name, bridge name or broker id.
-    #[schema(required = true, nullable = false)]
+    #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
     pub peer: Option<String>,
 }
 
 /// A peer that was abandoned.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Abandoned {
     pub peer: String,
     /// Lanes that were closed.

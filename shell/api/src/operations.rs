@@ -1,7 +1,6 @@
 //! Long operations on messages and definitions.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 keywords! {
     /// What an operation does.
@@ -27,7 +26,8 @@ keywords! {
 }
 
 /// A move, retry, deletion, purge or import.
-#[derive(Clone, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Operation {
     pub id: String,
     pub kind: OperationKind,
@@ -51,7 +51,8 @@ pub struct Operation {
 }
 
 /// Running and recent operations.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct OperationList {
     /// The newest comes first.
     pub operations: Vec<Operation>,

@@ -1,10 +1,10 @@
 //! The body of every refusal.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// An RFC 9457 problem document.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Problem {
     pub r#type: String,
     pub title: String,

@@ -2,7 +2,6 @@
 
 use crate::settings::Settings;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 keywords! {
     /// A limit of a queue.
@@ -13,7 +12,8 @@ keywords! {
 }
 
 /// Statistics and settings of a queue.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Queue {
     pub name: String,
     pub id: String,
@@ -33,7 +33,8 @@ pub struct Queue {
 }
 
 /// Statistics of one queue, or their sums over all queues.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Counts {
     /// Messages ready for delivery.
     pub ready: u64,
@@ -63,7 +64,7 @@ pub struct Counts {
     pub credit: u64,
     /// Producers that wait because a limit is reached.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked_producers: u64,
     /// Messages enqueued.
     pub enqueued_total: u64,
@@ -84,7 +85,8 @@ pub struct Counts {
 }
 
 /// One page of queues.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct QueuePage {
     pub queues: Vec<Queue>,
     /// The `after` value for the next page; null on the last page.
@@ -92,7 +94,8 @@ pub struct QueuePage {
 }
 
 /// The result of deleting or purging a queue.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Removed {
     /// Name of the queue.
     pub name: String,
@@ -101,7 +104,8 @@ pub struct Removed {
 }
 
 /// Whether a queue is paused.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Paused {
     pub name: String,
     pub paused: bool,

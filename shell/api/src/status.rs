@@ -4,11 +4,11 @@ use crate::queues::Counts;
 use crate::transactions::Figures;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// The result of a successful health check.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Word)]
+#[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = Word))]
 pub struct Health {
     pub status: String,
 }
@@ -25,7 +25,8 @@ keywords! {
 }
 
 /// The status of the broker.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Status {
     pub version: String,
     pub name: String,
@@ -41,7 +42,7 @@ pub struct Status {
     pub totals: Counts,
     /// Messages removed without an acknowledgement since the start, by reason. Includes deleted queues.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub discarded: BTreeMap<String, u64>,
     /// Size of the message bodies held in memory.
     pub memory_bytes: u64,
@@ -57,14 +58,15 @@ pub struct Status {
     pub database: Option<DatabaseStatus>,
     /// Blocked producers by cause, those with the most producers first; at most 100 causes.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked: Vec<BlockedProducers>,
     /// Active alarms.
     pub alarms: Vec<AlarmLine>,
 }
 
 /// Journal statistics.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Store {
     /// Number of segment files.
     pub segments: u64,
@@ -81,8 +83,9 @@ pub struct Store {
 }
 
 /// A condition that needs the attention of an operator.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = Alarm)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = Alarm))]
 pub struct AlarmLine {
     /// Stable, machine-readable alarm code.
     pub code: String,
@@ -91,7 +94,8 @@ pub struct AlarmLine {
 }
 
 /// Producers that wait for the same reason.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BlockedProducers {
     /// The full queue or topic; null if the data disk is full.
     pub address: Option<String>,
@@ -102,7 +106,8 @@ pub struct BlockedProducers {
 }
 
 /// The background check of stored messages.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct ScrubStatus {
     /// Complete passes since the start.
@@ -114,7 +119,8 @@ pub struct ScrubStatus {
 }
 
 /// Journal compaction since the start.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct CompactionStatus {
     /// Number of segments that compaction has emptied.
@@ -128,7 +134,8 @@ pub struct CompactionStatus {
 }
 
 /// Space on the volume of the data directory.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct DiskStatus {
     /// Space for new data, not counting the reserve.
@@ -140,7 +147,8 @@ pub struct DiskStatus {
 }
 
 /// The PostgreSQL database that is the store.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct DatabaseStatus {
     /// The URL, without password and options.
     url: String,

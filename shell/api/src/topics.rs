@@ -1,10 +1,10 @@
 //! Topics and subscriptions.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A topic. Totals count since the broker started.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Topic {
     pub name: String,
     /// Subscriptions on this broker that match the topic.
@@ -20,7 +20,8 @@ pub struct Topic {
 }
 
 /// One page of topics.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TopicPage {
     pub topics: Vec<Topic>,
     /// The `after` value for the next page, if there is one.
@@ -28,7 +29,8 @@ pub struct TopicPage {
 }
 
 /// A subscription.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Subscription {
     /// The queue that holds its messages. The queue routes accept this name.
     pub queue: String,
@@ -49,7 +51,8 @@ pub struct Subscription {
 }
 
 /// One page of subscriptions.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct SubscriptionPage {
     pub subscriptions: Vec<Subscription>,
     /// The `after` value for the next page, if there is one.
@@ -57,15 +60,16 @@ pub struct SubscriptionPage {
 }
 
 /// A new durable subscription.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionArguments {
     /// The name of a topic, or a pattern.
     #[serde(default)]
-    #[schema(required, min_length = 1)]
+    #[cfg_attr(feature = "schema", schema(required, min_length = 1))]
     pub topic: String,
     #[serde(default)]
-    #[schema(required, min_length = 1)]
+    #[cfg_attr(feature = "schema", schema(required, min_length = 1))]
     pub name: String,
     /// Without it, the subscription is shared among the clients that set no client id.
     pub client_id: Option<String>,

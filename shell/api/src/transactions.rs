@@ -2,7 +2,6 @@
 
 use crate::not_null;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 keywords! {
     /// Whether a transaction is an XA branch or a local transaction.
@@ -31,7 +30,8 @@ keywords! {
 }
 
 /// An XA branch or a local transaction.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Transaction {
     pub id: String,
     pub kind: TransactionKind,
@@ -68,8 +68,9 @@ pub struct Transaction {
 }
 
 /// The work of a transaction in one queue.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionPart)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionPart))]
 pub struct Part {
     /// Name of the queue; null if it was deleted.
     pub queue: Option<String>,
@@ -81,8 +82,9 @@ pub struct Part {
 }
 
 /// Work in one queue that a forced purge or deletion rolled back.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionLost)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionLost))]
 pub struct Lost {
     /// Name of the queue; null if it was deleted.
     pub queue: Option<String>,
@@ -93,8 +95,9 @@ pub struct Lost {
 }
 
 /// The latest decision of an operator on a branch.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionDecision)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionDecision))]
 pub struct Decision {
     pub act: OperatorAction,
     pub who: String,
@@ -103,7 +106,8 @@ pub struct Decision {
 }
 
 /// One page of transactions.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TransactionPage {
     pub transactions: Vec<Transaction>,
     /// The `after` value for the next page; null on the last page and for local transactions.
@@ -119,8 +123,9 @@ pub struct TransactionPage {
 }
 
 /// A branch and one page of its messages.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionShown)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionShown))]
 pub struct Shown {
     #[serde(flatten)]
     pub transaction: Transaction,
@@ -130,8 +135,9 @@ pub struct Shown {
 }
 
 /// The messages on this page that belong to one queue.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionContents)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionContents))]
 pub struct Contents {
     /// Name of the queue; null if it was deleted.
     pub queue: Option<String>,
@@ -140,8 +146,9 @@ pub struct Contents {
 }
 
 /// A message that a transaction adds or removes.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionMessage)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionMessage))]
 pub struct Message {
     pub does: MessageAction,
     /// Sequence number in the queue; null for an added message, which is numbered on commit.
@@ -152,37 +159,40 @@ pub struct Message {
 }
 
 /// The audit record of a heuristic decision.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DecisionArguments {
     /// Reason for the decision. It is logged and stored with the branch.
     #[serde(default, deserialize_with = "not_null")]
-    #[schema(required = true, nullable = false, min_length = 1, max_length = 1024)]
+    #[cfg_attr(feature = "schema", schema(required = true, nullable = false, min_length = 1, max_length = 1024))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Name of the operator, recorded beside the authenticated user. Without users, the default is "local operator".
     #[serde(default, deserialize_with = "not_null")]
-    #[schema(nullable = false, max_length = 256)]
+    #[cfg_attr(feature = "schema", schema(nullable = false, max_length = 256))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub who: Option<String>,
 }
 
 /// The audit record for forgetting a branch.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForgetArguments {
     /// Reason for the log.
-    #[schema(nullable = false, max_length = 1024)]
+    #[cfg_attr(feature = "schema", schema(nullable = false, max_length = 1024))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Name of the operator.
-    #[schema(nullable = false, max_length = 256)]
+    #[cfg_attr(feature = "schema", schema(nullable = false, max_length = 256))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub who: Option<String>,
 }
 
 /// The result of a commit, rollback or forget.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Decided {
     pub xid: String,
     /// The branch after the decision; null if it was forgotten.
@@ -190,8 +200,9 @@ pub struct Decided {
 }
 
 /// Transaction statistics.
-#[derive(Deserialize, Serialize, ToSchema)]
-#[schema(as = TransactionFigures)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", schema(as = TransactionFigures))]
 pub struct Figures {
     /// Open local transactions.
     pub local: u64,

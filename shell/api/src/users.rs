@@ -1,10 +1,10 @@
 //! Users, their permissions and their tokens.
 
 use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
 
 /// A user. Null limits mean no limit.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct User {
     pub name: String,
     /// `admin`, `viewer` or `user`.
@@ -21,7 +21,8 @@ pub struct User {
 }
 
 /// One page of users.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct UserPage {
     pub users: Vec<User>,
     /// The `after` value for the next page; null on the last page.
@@ -29,7 +30,8 @@ pub struct UserPage {
 }
 
 /// Rights on the queues whose names match a pattern.
-#[derive(Clone, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Permission {
     /// `.` separates segments, `*` matches one segment and `#` any number.
@@ -45,11 +47,12 @@ fn nullable<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<
 }
 
 /// Changes to a user. Null removes a password or a limit.
-#[derive(Clone, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct UserArguments {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, format = Password)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>, format = Password))]
     pub password: Option<Option<String>>,
     /// `admin`, `viewer` or `user`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,27 +61,29 @@ pub struct UserArguments {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<Permission>>,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<u32>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub max_connections: Option<Option<u32>>,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<u32>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub max_links: Option<Option<u32>>,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<u32>)]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub max_queues: Option<Option<u32>>,
 }
 
 /// A new password.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PasswordArguments {
     #[serde(default)]
-    #[schema(required = true, format = Password)]
+    #[cfg_attr(feature = "schema", schema(required = true, format = Password))]
     pub password: String,
 }
 
 /// One permission of one user.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct UserPermission {
     pub user: String,
     pub pattern: String,
@@ -86,7 +91,8 @@ pub struct UserPermission {
 }
 
 /// The permissions in force for one page of users.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct PermissionPage {
     pub permissions: Vec<UserPermission>,
     /// The `after` value for the next page; null on the last page.
@@ -94,17 +100,19 @@ pub struct PermissionPage {
 }
 
 /// Rights to grant.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GrantArguments {
     /// Any of `send`, `receive`, `browse`, `create`, `delete`, `manage` and `all`.
     #[serde(default)]
-    #[schema(required = true)]
+    #[cfg_attr(feature = "schema", schema(required = true))]
     pub rights: Vec<String>,
 }
 
 /// A bearer token, without its secret.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Token {
     pub name: String,
     /// Expiry in milliseconds since 1970; null for never.
@@ -112,13 +120,15 @@ pub struct Token {
 }
 
 /// All tokens of a user.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TokenList {
     pub tokens: Vec<Token>,
 }
 
 /// A token that was just created.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NewToken {
     pub name: String,
     /// The secret, which cannot be retrieved again.
@@ -128,13 +138,14 @@ pub struct NewToken {
 }
 
 /// The properties of a new token.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenArguments {
     /// A name to revoke the token by; generated if omitted.
     pub name: Option<String>,
     /// Lifetime in milliseconds; unlimited if omitted.
-    #[schema(minimum = 1)]
+    #[cfg_attr(feature = "schema", schema(minimum = 1))]
     pub ttl_ms: Option<u64>,
 }
 

@@ -13,6 +13,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+#[cfg(test)]
 use packhorse_api::config::Config;
 use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
 use packhorse_broker::{
@@ -84,10 +85,10 @@ pub(crate) async fn limit_time(request: Request, next: Next, patience: Duration)
 }
 
 /// Check liveness
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/healthz",
     responses((status = 200, body = Health, description = "The process is running and its store has not failed"))
-)]
+))]
 pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
     if let Phase::Failed(_) = app.node.phase() {
         ready(&app)?;
@@ -96,11 +97,11 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
 }
 
 /// Check readiness
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/readyz",
     params(("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready")),
     responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster"))
-)]
+))]
 pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
     let status = match app.node.phase() {
         Phase::Standby if Parameters::of(&uri).get("standby").is_some_and(|value| value == "ok") => "standby",
@@ -127,10 +128,10 @@ pub(crate) fn ready(app: &App) -> Result<(), Problem> {
 }
 
 /// Get the status of the broker
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/status",
     responses((status = 200, body = Status, description = "Version, uptime, statistics and active alarms"))
-)]
+))]
 pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
     let node = &app.node;
     let (state, report) = match node.phase() {
@@ -179,10 +180,10 @@ fn uptime_ms(node: &Node) -> u64 {
 }
 
 /// Get Prometheus metrics
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/metrics",
     responses((status = 200, body = String, description = "Prometheus text format 0.0.4"))
-)]
+))]
 pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE))];
     let about = About {
@@ -223,19 +224,19 @@ pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
 }
 
 /// Get the effective configuration
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/config",
     responses((status = 200, body = Config, description = "Every setting, with its value and origin"))
-)]
+))]
 pub(crate) async fn config(State(app): Shared) -> Json<serde_json::Value> {
     Json(app.node.current_config())
 }
 
 /// Get this API description
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/openapi.json",
     responses((status = 200, body = Object, description = "An OpenAPI 3.1 document"))
-)]
+))]
 pub(crate) async fn openapi() -> Json<serde_json::Value> {
     Json(crate::openapi())
 }

@@ -16,10 +16,10 @@ use std::convert::Infallible;
 /// Download a backup
 ///
 /// The response holds all messages, definitions and users, for `packhorse backup` to store. One backup runs at a time.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/backup",
     responses((status = 200, content_type = "application/octet-stream", description = "The backup stream"))
-)]
+))]
 pub(crate) async fn backup(State(app): Shared, request: ApiRequest, body: Body) -> Result<Response, Problem> {
     request.query.allow(&[])?;
     // Closing a connection with unread input resets it, which would discard the end of the response.

@@ -18,13 +18,13 @@ use packhorse_api::clients::{BlockedState, Connection, ConnectionPage, Link, Lin
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply};
 use packhorse_model::sort_by_key;
-use utoipa::IntoParams;
 
 /// A report, and whether its producers are blocked.
 type Found = (BlockedState, ClientReport);
 type Request = (Shared, ApiRequest);
 
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes the query that `list` reads")]
 struct ListQuery {
@@ -127,103 +127,103 @@ async fn ask_one(
 }
 
 /// List connections
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/connections",
     params(ListQuery),
     responses((status = 200, body = ConnectionPage, description = "One page of connections"))
-)]
+))]
 pub(crate) async fn list_connections(request: Request) -> Answer<ConnectionPage> {
     let (found, next) = list(ClientKind::Connection, request).await?;
     Ok(Json(ConnectionPage { connections: found.into_iter().map(shapes::connection).collect(), next }))
 }
 
 /// Get a connection
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/connections/{id}",
     params(("id" = String, Path, description = "ID of the connection")),
     responses((status = 200, body = Connection, description = "The connection"))
-)]
+))]
 pub(crate) async fn get_connection(request: Request) -> Answer<Connection> {
     show(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
 /// Close a connection
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/connections/{id}",
     params(
         ("id" = String, Path, description = "ID of the connection"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
     ),
     responses((status = 200, body = Connection, description = "What was closed. Its unsettled messages are requeued"))
-)]
+))]
 pub(crate) async fn close_connection(request: Request) -> Answer<Connection> {
     close(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
 /// List sessions
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/sessions",
     params(ListQuery),
     responses((status = 200, body = SessionPage, description = "One page of sessions"))
-)]
+))]
 pub(crate) async fn list_sessions(request: Request) -> Answer<SessionPage> {
     let (found, next) = list(ClientKind::Session, request).await?;
     Ok(Json(SessionPage { sessions: found.into_iter().map(shapes::session).collect(), next }))
 }
 
 /// Get a session
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/sessions/{id}",
     params(("id" = String, Path, description = "ID of the session")),
     responses((status = 200, body = Session, description = "The session"))
-)]
+))]
 pub(crate) async fn get_session(request: Request) -> Answer<Session> {
     show(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
 /// Close a session
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/sessions/{id}",
     params(
         ("id" = String, Path, description = "ID of the session"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
     ),
     responses((status = 200, body = Session, description = "What was closed. Its unsettled messages are requeued"))
-)]
+))]
 pub(crate) async fn close_session(request: Request) -> Answer<Session> {
     close(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
 /// List links
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/links",
     params(ListQuery, ("queue" = Option<String>, Query, description = "Only links of this queue")),
     responses((status = 200, body = LinkPage, description = "One page of links"))
-)]
+))]
 pub(crate) async fn list_links(request: Request) -> Answer<LinkPage> {
     let (found, next) = list(ClientKind::Link, request).await?;
     Ok(Json(LinkPage { links: found.into_iter().map(shapes::link).collect(), next }))
 }
 
 /// Get a link
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/links/{id}",
     params(("id" = String, Path, description = "ID of the link")),
     responses((status = 200, body = Link, description = "The link"))
-)]
+))]
 pub(crate) async fn get_link(request: Request) -> Answer<Link> {
     show(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }
 
 /// Close a link
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/links/{id}",
     params(
         ("id" = String, Path, description = "ID of the link"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
     ),
     responses((status = 200, body = Link, description = "What was closed. Its unsettled messages are requeued"))
-)]
+))]
 pub(crate) async fn close_link(request: Request) -> Answer<Link> {
     close(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }

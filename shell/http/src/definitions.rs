@@ -66,10 +66,10 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
 /// Export the definitions of queues, topics, durable subscriptions and bridges
 ///
 /// The document has no messages, users or passwords, and nothing from the configuration file.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/definitions",
     responses((status = 200, body = String, content_type = "application/toml", description = "The definitions"))
-)]
+))]
 pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
@@ -80,7 +80,7 @@ pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) 
 /// Import definitions
 ///
 /// Checks the whole document first. Creates what is missing, updates what differs, and deletes nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/definitions",
     params(
         ("dry_run" = Option<bool>, Query, description = "Only report what would change"),
@@ -91,7 +91,7 @@ pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) 
         (status = 200, body = Imported, description = "The changes are durable"),
         (status = 202, body = Imported, description = "The import continues as `operation`"),
     )
-)]
+))]
 pub(crate) async fn import_definitions(
     State(app): Shared,
     mut request: ApiRequest,

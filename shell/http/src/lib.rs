@@ -23,6 +23,7 @@ mod monitored;
 mod monitoring;
 mod network;
 mod node;
+#[cfg(test)]
 mod openapi;
 mod operations;
 mod problem;
@@ -54,7 +55,6 @@ pub use metrics::describe_metrics;
 pub use monitoring::Monitoring;
 pub use network::{PeerUrl, check_tls_files, has_credentials, parse_bridge};
 pub use node::{Node, Phase};
-pub use openapi::openapi;
 pub use packhorse_api::settings::settings_json;
 pub use packhorse_api::status::{CompactionStatus, DatabaseStatus, DiskStatus, ScrubStatus};
 pub use reload::ReloadRequest;
@@ -62,3 +62,8 @@ pub use server::{HttpLimits, Server};
 pub use traces::TraceCollector;
 pub use transactions::forward::answer_forwarded;
 pub use users::offline_request;
+
+/// Returns the OpenAPI 3.1 description of the management API.
+pub fn openapi() -> serde_json::Value {
+    serde_json::from_str(include_str!("../openapi.json")).expect("a test verifies the document")
+}

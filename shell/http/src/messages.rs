@@ -29,11 +29,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use filter::Conditions;
-use packhorse_api::messages::{Enqueued, MessageFields, MessagePage};
+#[cfg(test)]
+use packhorse_api::messages::MessageFields;
+use packhorse_api::messages::{Enqueued, MessagePage};
 use packhorse_broker::MessageCommand;
 use packhorse_model::Sequence;
 use std::time::{Duration, Instant};
-use utoipa::IntoParams;
 
 /// How much of a large message is read to show it. This covers all that can precede a body.
 const PREFIX_BYTES: u64 = 1 << 20;
@@ -45,7 +46,8 @@ pub(crate) const DEEP_SCANS: usize = 8;
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 32 << 20;
 
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "describes the path that `open` reads")]
 struct QueuePath {
@@ -66,7 +68,7 @@ fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
 /// Browse or search the messages of a queue
 ///
 /// Lists messages in order of arrival and changes nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages",
     params(
         QueuePath, Conditions,
@@ -74,7 +76,7 @@ fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = MessagePage, description = "One page of messages"))
-)]
+))]
 pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
     let (queue, limit, started) = (open(app, &request)?, request.query.limit()?, Instant::now());
     let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
@@ -102,12 +104,12 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
 /// Send a message to a queue
 ///
 /// Creates the queue if a producer would. The message bypasses duplicate detection.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages",
     params(QueuePath),
     request_body = MessageFields,
     responses((status = 201, body = Enqueued, description = "The message is stored"))
-)]
+))]
 pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
     let queue = open(app, &request)?;
     request.query.allow(&[])?;

@@ -83,14 +83,14 @@ pub(crate) async fn cluster(app: &App, command: NetworkCommand) -> Result<Cluste
 }
 
 /// List bridges in name order
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/bridges",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = BridgePage, description = "One page of the bridges that this broker dials"))
-)]
+))]
 pub(crate) async fn list_bridges(State(app): Shared, request: ApiRequest) -> Answer<BridgePage> {
     request.query.allow(&["limit", "after"])?;
     let limit = request.query.limit()?;
@@ -101,11 +101,11 @@ pub(crate) async fn list_bridges(State(app): Shared, request: ApiRequest) -> Ans
 }
 
 /// Get a bridge
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/bridges/{bridge}",
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "Definition, state and statistics"))
-)]
+))]
 pub(crate) async fn get_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
     bridge(&app, NetworkCommand::BridgeGet(not_a_url(request.name()?)?)).await
@@ -114,7 +114,7 @@ pub(crate) async fn get_bridge(State(app): Shared, request: ApiRequest) -> Statu
 /// Create or replace a bridge
 ///
 /// The bridge connects in the background. A bridge from the configuration file cannot be replaced here.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/bridges/{bridge}",
     params(("bridge" = String, Path, description = "Name of the bridge")),
     request_body = BridgeArguments,
@@ -122,7 +122,7 @@ pub(crate) async fn get_bridge(State(app): Shared, request: ApiRequest) -> Statu
         (status = 200, body = Bridge, description = "The new definition is durable"),
         (status = 201, body = Bridge, description = "The bridge was created and is durable"),
     )
-)]
+))]
 pub(crate) async fn put_bridge(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
     let definition = definition::into_bridge(BridgeArguments::parse(body)?, &not_a_url(request.name()?)?);
@@ -139,14 +139,14 @@ pub(crate) async fn put_bridge(State(app): Shared, request: ApiRequest, body: Bo
 /// Remove a bridge
 ///
 /// Without `force`, this is refused while topic messages wait for the bridge. Messages of queues stay in their queues.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/bridges/{bridge}",
     params(
         ("bridge" = String, Path, description = "Name of the bridge"),
         ("force" = Option<bool>, Query, description = "Discard the topic messages that wait for the bridge"),
     ),
     responses((status = 200, body = RemovedBridge, description = "The removal is durable"))
-)]
+))]
 pub(crate) async fn delete_bridge(State(app): Shared, request: ApiRequest) -> Answer<RemovedBridge> {
     request.query.allow(&["force"])?;
     let (force, _) = queues::forced(&request)?;
@@ -168,29 +168,29 @@ fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
 }
 
 /// Start a bridge
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/bridges/{bridge}/start",
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "The bridge is enabled, also after a restart"))
-)]
+))]
 pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
     bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: true }).await
 }
 
 /// Stop a bridge
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/bridges/{bridge}/stop",
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "The bridge is disabled, also after a restart"))
-)]
+))]
 pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
     request.query.allow(&[])?;
     bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: false }).await
 }
 
 /// List lanes in id order
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/lanes",
     params(
         ("queue" = Option<String>, Query, description = "Only the lanes of this queue"),
@@ -199,7 +199,7 @@ pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> Stat
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = LanePage, description = "One page of incoming and outgoing lanes"))
-)]
+))]
 pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answer<LanePage> {
     request.query.allow(&["queue", "bridge", "limit", "after"])?;
     let mut filter = LaneFilter::default();
@@ -213,11 +213,11 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
 }
 
 /// Get a lane
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/lanes/{id}",
     params(("id" = String, Path, description = "Id of the lane, or the name of a queue that has exactly one")),
     responses((status = 200, body = Lane, description = "State and statistics"))
-)]
+))]
 pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<Lane> {
     request.query.allow(&[])?;
     let id = request.name()?;
@@ -238,30 +238,30 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
 }
 
 /// Get the status of the cluster
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/cluster",
     responses((status = 200, body = Cluster, description = "This node and its peers"))
-)]
+))]
 pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
     request.query.allow(&[])?;
     Ok(Json(shapes::cluster(cluster(&app, NetworkCommand::ClusterStatus).await?)))
 }
 
 /// Start moving all messages to other nodes
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/cluster/drain",
     responses((status = 200, body = Cluster, description = "Draining has begun; poll the status for `drained`"))
-)]
+))]
 pub(crate) async fn drain(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
     request.query.allow(&[])?;
     set_draining(&app, true).await
 }
 
 /// Stop draining
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/cluster/drain",
     responses((status = 200, body = Cluster, description = "The node keeps and accepts messages again"))
-)]
+))]
 pub(crate) async fn cancel_drain(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
     request.query.allow(&[])?;
     set_draining(&app, false).await
@@ -280,11 +280,11 @@ impl Arguments for AbandonArguments {
 /// Abandon a lost peer
 ///
 /// Messages that the peer has not confirmed become available here. Any that it had stored are duplicates.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/cluster/abandon-peer",
     request_body = AbandonArguments,
     responses((status = 200, body = Abandoned, description = "The decision is durable"))
-)]
+))]
 pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: Body) -> Answer<Abandoned> {
     request.query.allow(&[])?;
     let missing = || Problem::bad("invalid-argument", "peer is required: a node name, bridge name or broker id");
@@ -299,10 +299,10 @@ pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: 
 /// Discard stranded topic messages
 ///
 /// These are kept for subscriptions at a broker that no bridge or known node leads to; see the alarm `messages-stranded`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/cluster/discard-stranded",
     responses((status = 200, body = Discarded, description = "The removal is durable"))
-)]
+))]
 pub(crate) async fn discard_stranded(State(app): Shared, request: ApiRequest) -> Answer<Discarded> {
     request.query.allow(&[])?;
     Ok(Json(Discarded { discarded: discarded(&request.caller, &ask(&app, NetworkCommand::DiscardStranded).await?) }))

@@ -1,4 +1,4 @@
-//! The OpenAPI document, generated from the handlers and from the types that they read and write.
+//! Generates `openapi.json` from the handlers and their types. Only tests compile this, because it is slow to build.
 
 use crate::access::Rule;
 use axum::http::Method;
@@ -10,8 +10,15 @@ use utoipa::openapi::{Content, Ref, RefOr, ResponseBuilder};
 const DESCRIPTION: &str = "Requests and responses are JSON with snake_case names. IDs are strings. Errors are RFC 9457 \
                            problem documents with a stable `code`. Lists are paged with `limit` and `after`.";
 
-/// Returns the OpenAPI 3.1 description of the management API.
-pub fn openapi() -> serde_json::Value {
+#[test]
+fn the_stored_document_is_current() {
+    let document = generate();
+    // `cargo xtask codegen` stores this output.
+    println!("\n{document:#}");
+    assert!(document == crate::openapi(), "openapi.json is outdated: run `cargo xtask codegen`");
+}
+
+fn generate() -> serde_json::Value {
     let mut api = crate::routes::Api::openapi();
     api.info.title = "Packhorse management API".into();
     api.info.description = Some(DESCRIPTION.into());

@@ -19,7 +19,6 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use utoipa::IntoParams;
 
 const MAX_RUNNING: usize = 16;
 /// Beyond this many operations, the oldest finished one is forgotten.
@@ -149,8 +148,7 @@ impl Progress {
     }
 }
 
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct Wait {
     /// How many milliseconds to wait for the end of the operation, at most 20000. That is the default, except for GET.
     wait: Option<u64>,
@@ -210,10 +208,10 @@ fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
 /// List running and recent operations
 ///
 /// The role `user` sees only its own.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/operations",
     responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started"))
-)]
+))]
 pub(crate) async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<OperationList> {
     let all = app.node.operations.lock();
     let visible = all.values().rev().filter(|progress| progress.is_visible(&app, &request.caller));
@@ -221,11 +219,11 @@ pub(crate) async fn list_operations(State(app): Shared, request: ApiRequest) -> 
 }
 
 /// Get the progress of an operation
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/operations/{id}",
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
-)]
+))]
 pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
     Ok(Json(find(&app, &request)?.report_at_end(Wait::parse(&request.query)?.or(0)).await))
 }
@@ -233,11 +231,11 @@ pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> An
 /// Cancel an operation
 ///
 /// It ends after its current slice of messages. Nothing is undone.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/operations/{id}",
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
-)]
+))]
 pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
     let (progress, wait) = (find(&app, &request)?, Wait::parse(&request.query)?);
     progress.0.send_modify(|record| record.cancel_requested = true);

@@ -11,7 +11,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use packhorse_api::operations::{Operation, OperationKind};
+#[cfg(test)]
+use packhorse_api::operations::Operation;
+use packhorse_api::operations::OperationKind;
 use packhorse_api::queues::Removed;
 use packhorse_broker::{Command, MessageCommand, MessageReply, Reply};
 use packhorse_model::ShardId;
@@ -22,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Purge a queue
 ///
 /// Removes all messages that no consumer or transaction holds.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/queues/{name}/messages",
     params(
         ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
@@ -35,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
         (status = 200, body = Removed, description = "The purge is durable"),
         (status = 202, body = Operation, description = "The purge continues"),
     )
-)]
+))]
 pub(crate) async fn purge_queue(State(app): Shared, mut request: ApiRequest) -> Result<Response, Problem> {
     let (name, wait) = (request.name()?, Wait::take(&mut request.query)?);
     let (force, by) = forced(&request)?;

@@ -9,6 +9,7 @@ use crate::settings::{add_configured, declaration};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::queues::{Queue, QueuePage, Removed};
+#[cfg(test)]
 use packhorse_api::settings::Settings;
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
@@ -25,14 +26,14 @@ pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem>
 }
 
 /// List queues in name order
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = QueuePage, description = "One page of queues"))
-)]
+))]
 pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<QueuePage> {
     request.query.allow(&["limit", "after"])?;
     let limit = request.query.limit()?;
@@ -64,13 +65,13 @@ pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Pr
 }
 
 /// Get a queue
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}",
     params(
         ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
     ),
     responses((status = 200, body = Queue, description = "Statistics and settings of the queue"))
-)]
+))]
 pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
@@ -83,7 +84,7 @@ pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer
 /// Create a queue
 ///
 /// The request is idempotent. If the queue exists with other settings, a 409 response names the difference.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/queues/{name}",
     params(
         ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
@@ -93,7 +94,7 @@ pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer
         (status = 200, body = Queue, description = "The queue already exists with these settings"),
         (status = 201, body = Queue, description = "The queue was created and is durable"),
     )
-)]
+))]
 pub(crate) async fn put_queue(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
@@ -105,7 +106,7 @@ pub(crate) async fn put_queue(State(app): Shared, request: ApiRequest, content: 
 }
 
 /// Delete a queue
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/queues/{name}",
     params(
         ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
@@ -114,7 +115,7 @@ pub(crate) async fn put_queue(State(app): Shared, request: ApiRequest, content: 
         ("who" = Option<String>, Query, description = "Name of the operator, for the audit record"),
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
-)]
+))]
 pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
     let name = request.name()?;
     let (force, by) = forced(&request)?;

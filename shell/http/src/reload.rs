@@ -21,10 +21,10 @@ impl ReloadRequest {
 }
 
 /// Reload certificates and the configuration file
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/config/reload",
     responses((status = 200, body = Reloaded, description = "Everything was reloaded. After an error, nothing was"))
-)]
+))]
 pub(crate) async fn reload(State(app): Shared) -> Answer<Reloaded> {
     if app.node.phase() != Phase::Standby {
         ready(&app)?;

@@ -24,6 +24,7 @@ macro_rules! routes {
         pub(crate) const RULES: &[(&str, &str, Rule)] =
             &[$($((stringify!($method), concat!($prefix, $path), Rule::$rule),)+)+];
 
+        #[cfg(test)]
         #[derive(utoipa::OpenApi)]
         #[openapi(paths($($($module::$handler,)+)+), components(schemas(packhorse_api::problem::Problem)))]
         pub(crate) struct Api;

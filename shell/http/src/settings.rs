@@ -89,10 +89,10 @@ fn address_pattern(rule: &AddressRule) -> AddressPattern {
 }
 
 /// List the address patterns of the configuration file
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/addresses",
     responses((status = 200, body = AddressPatterns, description = "The patterns in the order of the file"))
-)]
+))]
 pub(crate) async fn list_rules(State(app): Shared, request: ApiRequest) -> Answer<AddressPatterns> {
     request.query.allow(&[])?;
     match app.ask(Command::Settings(SettingsCommand::Rules)).await? {
@@ -102,11 +102,11 @@ pub(crate) async fn list_rules(State(app): Shared, request: ApiRequest) -> Answe
 }
 
 /// Get the settings of an address
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/addresses/{name}",
     params(("name" = String, Path, description = "The address, percent-encoded; it need not exist")),
     responses((status = 200, body = AddressSettings, description = "The settings and their origins"))
-)]
+))]
 pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answer<AddressSettings> {
     let command = Command::Settings(SettingsCommand::Show { name: request.name()? });
     request.query.allow(&[])?;
@@ -123,12 +123,12 @@ pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answ
 /// Change the settings of a queue
 ///
 /// Omitted settings stay as they are. Null returns a setting to the value of the address patterns or the default.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/api/v1/queues/{name}",
     params(("name" = String, Path, description = "Name or address of the queue, percent-encoded")),
     request_body = Settings,
     responses((status = 200, body = Queue, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn update_queue(State(app): Shared, request: ApiRequest, content: Body) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;

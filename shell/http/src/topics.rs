@@ -39,14 +39,14 @@ fn removed(reply: TopicReply) -> Answer<Removed> {
 }
 
 /// List topics in name order
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/topics",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = TopicPage, description = "One page of topics"))
-)]
+))]
 pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answer<TopicPage> {
     request.query.allow(&["limit", "after"])?;
     let command = TopicCommand::List { after: request.query.get("after").cloned(), limit: request.query.limit()? };
@@ -58,25 +58,25 @@ pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answ
 }
 
 /// Get a topic
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/topics/{name}",
     params(("name" = String, Path, description = "Name or address of the topic, percent-encoded")),
     responses((status = 200, body = Topic, description = "Statistics of the topic"))
-)]
+))]
 pub(crate) async fn get_topic(State(app): Shared, request: ApiRequest) -> StatusAnswer<Topic> {
     request.query.allow(&[])?;
     topic(ask(&app, &request.caller, TopicCommand::Get(request.name()?)).await?)
 }
 
 /// Create a topic
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/topics/{name}",
     params(("name" = String, Path, description = "Name or address of the topic, percent-encoded")),
     responses(
         (status = 200, body = Topic, description = "The topic already exists"),
         (status = 201, body = Topic, description = "The topic was created and is durable"),
     )
-)]
+))]
 pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> StatusAnswer<Topic> {
     request.query.allow(&[])?;
     topic(ask(&app, &request.caller, TopicCommand::Put(request.name()?)).await?)
@@ -85,21 +85,21 @@ pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> Status
 /// Delete a topic
 ///
 /// Also deletes the subscriptions that name it without a wildcard.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/topics/{name}",
     params(
         ("name" = String, Path, description = "Name or address of the topic, percent-encoded"),
         ("force" = Option<bool>, Query, description = "Delete the topic even if it has subscriptions or messages"),
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
-)]
+))]
 pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
     removed(ask(&app, &request.caller, TopicCommand::Delete { name: request.name()?, force }).await?)
 }
 
 /// List subscriptions in the order of their queues' names
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/subscriptions",
     params(
         ("topic" = Option<String>, Query, description = "Only subscriptions that get the messages of this topic"),
@@ -107,7 +107,7 @@ pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Ans
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = SubscriptionPage, description = "One page of subscriptions"))
-)]
+))]
 pub(crate) async fn list_subscriptions(State(app): Shared, request: ApiRequest) -> Answer<SubscriptionPage> {
     request.query.allow(&["topic", "limit", "after"])?;
     let [topic, after] = ["topic", "after"].map(|key| request.query.given(key).cloned());
@@ -122,14 +122,14 @@ pub(crate) async fn list_subscriptions(State(app): Shared, request: ApiRequest) 
 /// Create a durable subscription
 ///
 /// The request is idempotent. A missing topic is created too.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/subscriptions",
     request_body = SubscriptionArguments,
     responses(
         (status = 200, body = Subscription, description = "The subscription already exists with these filters"),
         (status = 201, body = Subscription, description = "The subscription was created and is durable"),
     )
-)]
+))]
 pub(crate) async fn create_subscription(
     State(app): Shared,
     request: ApiRequest,
@@ -141,25 +141,25 @@ pub(crate) async fn create_subscription(
 }
 
 /// Get a subscription
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/subscriptions/{name}",
     params(("name" = String, Path, description = "Queue, `CLIENT/NAME` or unique name, percent-encoded")),
     responses((status = 200, body = Subscription, description = "Definition and backlog of the subscription"))
-)]
+))]
 pub(crate) async fn get_subscription(State(app): Shared, request: ApiRequest) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
     subscription(ask(&app, &request.caller, TopicCommand::SubscriptionGet(request.name()?)).await?)
 }
 
 /// Delete a subscription
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/subscriptions/{name}",
     params(
         ("name" = String, Path, description = "Queue, `CLIENT/NAME` or unique name, percent-encoded"),
         ("force" = Option<bool>, Query, description = "Delete the subscription even if it has messages or consumers"),
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
-)]
+))]
 pub(crate) async fn delete_subscription(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
     let (force, _) = forced(&request)?;
     removed(ask(&app, &request.caller, TopicCommand::SubscriptionDelete { name: request.name()?, force }).await?)

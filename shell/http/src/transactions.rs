@@ -11,15 +11,15 @@ use crate::request::{ApiRequest, invalid_parameter};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use packhorse_api::transactions::{
-    Contents, Decided, DecisionArguments, ForgetArguments, Shown, TransactionKind, TransactionPage,
-};
+use packhorse_api::transactions::{Contents, Decided, DecisionArguments, Shown, TransactionPage};
+#[cfg(test)]
+use packhorse_api::transactions::{ForgetArguments, TransactionKind};
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
 use packhorse_model::{QueueId, Xid, sort_by_key};
 pub(crate) use shapes::figures;
-use utoipa::IntoParams;
 
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "describes the path that `xid` reads")]
 pub(crate) struct XidPath {
@@ -33,7 +33,7 @@ type DecisionRequest = (Shared, ApiRequest, HeaderMap);
 /// List XA branches in XID order, or open local transactions
 ///
 /// In `state`, `in-doubt` stands for `prepared,deciding`, and `heuristic` for all states that an operator decided.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/transactions",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
@@ -42,7 +42,7 @@ type DecisionRequest = (Shared, ApiRequest, HeaderMap);
         ("kind" = inline(Option<TransactionKind>), Query, description = "What to list; `branch` by default"),
     ),
     responses((status = 200, body = TransactionPage, description = "One page of transactions"))
-)]
+))]
 pub(crate) async fn list_transactions(State(app): Shared, request: ApiRequest) -> Answer<TransactionPage> {
     request.query.allow(&["limit", "after", "state", "kind"])?;
     let limit = request.query.limit()?;
@@ -80,7 +80,7 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
 }
 
 /// Get an XA branch and the messages that it adds and removes
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/transactions/{xid}",
     params(
         XidPath,
@@ -89,7 +89,7 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
         ("queue" = Option<String>, Query, description = "Include only the queue with this name or address"),
     ),
     responses((status = 200, body = Shown, description = "The branch and one page of its messages"))
-)]
+))]
 pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> Answer<Shown> {
     let xid = xid(&request)?;
     request.query.allow(&["limit", "after", "queue"])?;
@@ -138,40 +138,40 @@ pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> 
 }
 
 /// Heuristically commit an in-doubt branch
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/transactions/{xid}/commit",
     params(
         XidPath,
     ),
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
-)]
+))]
 pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Commit, request, body).await
 }
 
 /// Heuristically roll back an in-doubt branch
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/transactions/{xid}/rollback",
     params(
         XidPath,
     ),
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
-)]
+))]
 pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Rollback, request, body).await
 }
 
 /// Forget a heuristically completed branch
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/transactions/{xid}/forget",
     params(
         XidPath,
     ),
     request_body = ForgetArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
-)]
+))]
 pub(crate) async fn forget(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Forget, request, body).await
 }

@@ -104,24 +104,24 @@ async fn edit_user(
 }
 
 /// List users in name order
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/users",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = UserPage, description = "One page of users"))
-)]
+))]
 pub(crate) async fn list_users(request: ApiRequest) -> Answer<UserPage> {
     page(&request).map(Json)
 }
 
 /// Get a user
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/users/{user}",
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = User, description = "The user, without secrets"))
-)]
+))]
 pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
     find(&request).map(Json)
 }
@@ -129,7 +129,7 @@ pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
 /// Add or change a user
 ///
 /// Omitted fields keep their values. Adding the first user makes a login necessary.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/users/{user}",
     params(
         ("user" = String, Path, description = "User name"),
@@ -140,7 +140,7 @@ pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
         (status = 200, body = User, description = "The change is durable"),
         (status = 201, body = User, description = "The user was added and is durable"),
     )
-)]
+))]
 pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<User> {
     let [name] = names(&request, &["exists"])?;
     let exists = request.query.get("exists").map(|text| text.parse::<bool>()).transpose();
@@ -161,11 +161,11 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
 /// Remove a user
 ///
 /// This closes the user's connections and revokes its tokens. The last administrator cannot be removed.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/users/{user}",
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = User, description = "The removed user"))
-)]
+))]
 pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
     let [name] = names(&request, &[])?;
     edit(request.caller, move |users| Ok(Json(shapes::report(&name, &users.remove(&name)?)))).await
@@ -174,12 +174,12 @@ pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
 /// Change a password
 ///
 /// Open connections and tokens stay valid.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/users/{user}/password",
     params(("user" = String, Path, description = "User name")),
     request_body = PasswordArguments,
     responses((status = 200, body = User, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User> {
     let ([name], PasswordArguments { password }) = (names(&request, &[])?, PasswordArguments::parse(body)?);
     edit_user(request.caller, name, move |user| hash_password(&password).map(|hash| user.password = Some(hash))).await

@@ -1,8 +1,10 @@
 //! Moving, retrying and deleting many messages, one durable slice at a time.
 
+#[cfg(test)]
+use super::QueuePath;
 use super::filter::{Conditions, Filter};
 use super::handle::Changed;
-use super::{QueueHandle, QueuePath, open};
+use super::{QueueHandle, open};
 use crate::api::Shared;
 use crate::arguments::{Arguments, Body};
 use crate::operations::{self, Progress, Started, Wait};
@@ -11,7 +13,9 @@ use crate::request::ApiRequest;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
-use packhorse_api::operations::{Operation, OperationKind};
+#[cfg(test)]
+use packhorse_api::operations::Operation;
+use packhorse_api::operations::OperationKind;
 use packhorse_broker::{MessageReport, Removal, Scan};
 use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 
@@ -49,7 +53,7 @@ fn invalid(detail: impl Into<String>) -> Problem {
 }
 
 /// Move ready messages to the end of another queue
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/move",
     params(QueuePath, Wait),
     request_body = BulkArguments,
@@ -57,13 +61,13 @@ fn invalid(detail: impl Into<String>) -> Problem {
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
         (status = 202, body = Operation, description = "The operation continues"),
     )
-)]
+))]
 pub(crate) async fn move_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Move, app, request, body).await
 }
 
 /// Return dead letters to the queues that they came from
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/retry",
     params(QueuePath, Wait),
     request_body = BulkArguments,
@@ -71,13 +75,13 @@ pub(crate) async fn move_messages(app: Shared, request: ApiRequest, body: Body) 
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
         (status = 202, body = Operation, description = "The operation continues"),
     )
-)]
+))]
 pub(crate) async fn retry_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Retry, app, request, body).await
 }
 
 /// Delete selected messages
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/delete",
     params(QueuePath, Wait),
     request_body = BulkArguments,
@@ -85,7 +89,7 @@ pub(crate) async fn retry_messages(app: Shared, request: ApiRequest, body: Body)
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
         (status = 202, body = Operation, description = "The operation continues"),
     )
-)]
+))]
 pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Delete, app, request, body).await
 }

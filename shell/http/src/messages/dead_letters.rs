@@ -1,6 +1,8 @@
 //! Dead letters by queue, reason and origin.
 
-use super::{PAGE_TIME, QueuePath, open, page_start};
+#[cfg(test)]
+use super::QueuePath;
+use super::{PAGE_TIME, open, page_start};
 use crate::api::{Answer, App, Shared, refusal};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
@@ -17,10 +19,10 @@ use std::time::Instant;
 const PAGE_GROUPS: usize = 10_000;
 
 /// List the dead-letter and expiry queues that have messages
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/dead-letters",
     responses((status = 200, body = DeadLetterQueues, description = "Their names, in order"))
-)]
+))]
 pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<DeadLetterQueues> {
     Ok(Json(DeadLetterQueues { queues: queues(&app, request.caller.principal()).await? }))
 }
@@ -37,11 +39,11 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
 }
 
 /// Count the dead letters in a queue by reason and origin
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/dead-letters",
     params(QueuePath, ("after" = Option<String>, Query, description = "The `next` value of the previous page")),
     responses((status = 200, body = DeadLetterGroups, description = "The groups"))
-)]
+))]
 pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
     let (queue, started, mut scan, mut groups) =

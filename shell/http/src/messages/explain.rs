@@ -1,8 +1,12 @@
 //! Why a queue or a message does not move. The queue's shard finds the cause; other shards know who is behind it.
 
+#[cfg(test)]
+use super::QueuePath;
 use super::sentences::{Circumstances, dead_lettered};
-use super::single::{MessagePath, Subject};
-use super::{QueueHandle, QueuePath, dead_letters, open, pause};
+#[cfg(test)]
+use super::single::MessagePath;
+use super::single::Subject;
+use super::{QueueHandle, dead_letters, open, pause};
 use crate::api::{Answer, App, Shared};
 use crate::clients::Links;
 use crate::network;
@@ -17,11 +21,11 @@ use packhorse_broker::{
 use packhorse_model::{Pattern, Sequence, ShardId, sort_by_key};
 
 /// Explain why a queue does not move
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/explain",
     params(QueuePath),
     responses((status = 200, body = Explanation, description = "The cause, and what would move the queue"))
-)]
+))]
 pub(crate) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Explanation> {
     explain(&open(app, &request)?, None).await.map(Json)
 }
@@ -29,11 +33,11 @@ pub(crate) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Ex
 /// Explain why a message does not move
 ///
 /// A message that has left the queue is looked for among the dead letters.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages/{sequence}/explain",
     params(MessagePath),
     responses((status = 200, body = Explanation, description = "Where the message is, and what would move it"))
-)]
+))]
 pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<Explanation> {
     let mut subject = Subject::new(app, &request)?;
     loop {

@@ -5,7 +5,6 @@ use crate::problem::Problem;
 use crate::request::Parameters;
 use packhorse_broker::{MessageReport, MessageState, Scan, Selector};
 use packhorse_model::{Reason, Sequence, SortedSet};
-use utoipa::IntoParams;
 
 /// The first name of each state is the one that responses use.
 const STATES: [(&str, MessageState); 10] = [
@@ -26,8 +25,8 @@ pub(super) fn state_name(state: MessageState) -> &'static str {
 }
 
 /// A filter as users write it. A message must meet all conditions.
-#[derive(Default, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Default)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct Conditions {
     /// Comma-separated states: `ready`, `scheduled`, `acquired`, `removing`, `moving`, `damaged` or `staged`.
     pub(super) state: Option<String>,

@@ -1,6 +1,8 @@
 //! Pausing and resuming a queue.
 
-use super::{QueuePath, open};
+#[cfg(test)]
+use super::QueuePath;
+use super::open;
 use crate::api::{Answer, App, Shared, refusal};
 use crate::problem::Problem;
 use crate::queues::resolve;
@@ -13,21 +15,21 @@ use packhorse_model::{QueueId, SortedSet};
 /// Pause a queue
 ///
 /// The queue accepts messages, but delivers none to consumers or other brokers, also after a restart.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/pause",
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn pause(app: Shared, request: ApiRequest) -> Answer<Paused> {
     set(app, request, true).await
 }
 
 /// Resume a paused queue
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/resume",
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn resume(app: Shared, request: ApiRequest) -> Answer<Paused> {
     set(app, request, false).await
 }

@@ -11,13 +11,15 @@ use crate::upload;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use packhorse_api::messages::{Enqueued, Message, MessageFields};
+#[cfg(test)]
+use packhorse_api::messages::MessageFields;
+use packhorse_api::messages::{Enqueued, Message};
 use packhorse_api::queues::Removed;
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
-use utoipa::IntoParams;
 
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "describes the path that `Subject::new` reads")]
 pub(super) struct MessagePath {
@@ -86,11 +88,11 @@ impl Subject {
 }
 
 /// Get a message with its body
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages/{sequence}",
     params(MessagePath),
     responses((status = 200, body = Message, description = "The message, which stays as it is"))
-)]
+))]
 pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Message> {
     let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
@@ -101,11 +103,11 @@ pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
 /// Delete a message
 ///
 /// Fails with 409 while a consumer, a transaction or another broker has the message.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/queues/{name}/messages/{sequence}",
     params(MessagePath),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
-)]
+))]
 pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
     let subject = Subject::new(app, &request)?;
     let messages = subject.remove(&subject.require(0).await?, Removal::Delete).await?;
@@ -116,12 +118,12 @@ pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<R
 ///
 /// Each field of the request replaces that of the message, and null removes it. The edit and the move are one atomic
 /// change.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/{sequence}/retry",
     params(MessagePath),
     request_body = MessageFields,
     responses((status = 200, body = Enqueued, description = "The message is back in the queue that it came from"))
-)]
+))]
 pub(crate) async fn retry_message(app: Shared, request: ApiRequest, body: Body) -> Answer<Enqueued> {
     let subject = Subject::new(app, &request)?;
     let changes = upload::object(&subject.queue.app, body).await?;

@@ -1,7 +1,9 @@
 //! Export and import of messages as JSON Lines (`docs/formats/messages.md`).
 
+#[cfg(test)]
+use super::QueuePath;
 use super::filter::{Conditions, Filter};
-use super::{MAX_MESSAGE_BYTES, QueueHandle, QueuePath, invalid_message, json, open, page_start};
+use super::{MAX_MESSAGE_BYTES, QueueHandle, invalid_message, json, open, page_start};
 use crate::api::Shared;
 use crate::erased::blocking;
 use crate::operations::{self, Progress, Started, Wait};
@@ -14,7 +16,9 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, StreamExt};
 use packhorse_access::Right;
 use packhorse_api::messages::ExportError;
-use packhorse_api::operations::{Operation, OperationKind};
+#[cfg(test)]
+use packhorse_api::operations::Operation;
+use packhorse_api::operations::OperationKind;
 use packhorse_api::{field, to_json};
 use packhorse_broker::{MessageCommand, NewMessage, Scan};
 use packhorse_model::Sequence;
@@ -51,7 +55,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
 /// Export messages as JSON Lines
 ///
 /// The messages stay in the queue. If any cannot be exported, the last line is `{"export_error": "…"}`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages/export",
     params(
         QueuePath, Conditions,
@@ -59,7 +63,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
         ("after" = Option<String>, Query, description = "Start after this sequence number"),
     ),
     responses((status = 200, body = String, content_type = "application/x-ndjson", description = "One message per line"))
-)]
+))]
 pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
     let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
     (scan.from, scan.content_bytes) = (page_start(&request.query)?, MAX_MESSAGE_BYTES);
@@ -126,7 +130,7 @@ fn error_line(detail: &str) -> String {
 ///
 /// Checks every line before it changes anything. Creates the queue if a producer would, and bypasses duplicate
 /// detection. The body may have 96 MiB.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/import",
     params(QueuePath, Wait),
     request_body(content = String, content_type = "application/x-ndjson"),
@@ -134,7 +138,7 @@ fn error_line(detail: &str) -> String {
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
         (status = 202, body = Operation, description = "The operation continues"),
     )
-)]
+))]
 pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
     let (mut queue, wait) = (open(app, &request)?, Wait::parse(&request.query)?);
     // The broker checks this too, but only after the body has been read and parsed.

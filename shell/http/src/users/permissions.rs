@@ -24,24 +24,24 @@ impl Arguments for GrantArguments {
 }
 
 /// List permissions by user
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/permissions",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Users per page; 100 by default"),
         ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
     ),
     responses((status = 200, body = PermissionPage, description = "One page of permissions"))
-)]
+))]
 pub(crate) async fn list_permissions(request: ApiRequest) -> Answer<PermissionPage> {
     Ok(Json(by_user(page(&request)?)))
 }
 
 /// List the permissions of a user
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/permissions/{user}",
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = PermissionPage, description = "All permissions of the user"))
-)]
+))]
 pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPage> {
     Ok(Json(by_user(UserPage { users: vec![find(&request)?], next: None })))
 }
@@ -49,7 +49,7 @@ pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPag
 /// Grant rights
 ///
 /// Grants add up. The first one replaces the default permissions.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/permissions/{user}/{pattern}",
     params(
         ("user" = String, Path, description = "User name"),
@@ -57,7 +57,7 @@ pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPag
     ),
     request_body = GrantArguments,
     responses((status = 200, body = User, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
     let [name, pattern] = names(&request, &[])?;
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
@@ -71,7 +71,7 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
 /// Revoke rights
 ///
 /// This ends the links and unprepared transactions that depend on the rights.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/permissions/{user}/{pattern}",
     params(
         ("user" = String, Path, description = "User name"),
@@ -79,7 +79,7 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
         ("rights" = Option<String>, Query, description = "Comma-separated rights; all by default"),
     ),
     responses((status = 200, body = User, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
     let [name, pattern] = names(&request, &["rights"])?;
     let rights: Rights = request.query.get("rights").map_or("all", String::as_str).parse()?;

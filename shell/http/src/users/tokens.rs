@@ -17,22 +17,22 @@ impl Arguments for TokenArguments {
 }
 
 /// List the tokens of a user
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/users/{user}/tokens",
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = TokenList, description = "The tokens, without their secrets"))
-)]
+))]
 pub(crate) async fn list_tokens(request: ApiRequest) -> Answer<TokenList> {
     Ok(Json(TokenList { tokens: find(&request)?.tokens }))
 }
 
 /// Create a token
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/users/{user}/tokens",
     params(("user" = String, Path, description = "User name")),
     request_body = TokenArguments,
     responses((status = 201, body = NewToken, description = "The token is durable"))
-)]
+))]
 pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswer<NewToken> {
     let ([user], TokenArguments { name, ttl_ms }) = (names(&request, &[])?, TokenArguments::parse(body)?);
     if ttl_ms == Some(0) {
@@ -54,14 +54,14 @@ pub(crate) async fn create_token(request: ApiRequest, body: Body) -> StatusAnswe
 }
 
 /// Revoke a token
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/users/{user}/tokens/{token}",
     params(
         ("user" = String, Path, description = "User name"),
         ("token" = String, Path, description = "Name of the token"),
     ),
     responses((status = 200, body = User, description = "The change is durable"))
-)]
+))]
 pub(crate) async fn revoke_token(request: ApiRequest) -> Answer<User> {
     let [name, token] = names(&request, &[])?;
     // The error omits the name, which may be the secret by mistake.
