@@ -36,13 +36,17 @@ impl TxnWork {
 
 impl Branches<'_> {
     pub(super) fn on_implicit(&mut self, user: &Principal, mut input: HomeInput, replays: bool) {
-        if let Input::Xa { to, xid, verb, .. } = &mut input {
+        let is_admin = self.cx.access.role(user) == Some(Role::Admin);
+        // An inferred answer would reveal the state of another user's branch.
+        if let Input::Xa { to, xid, verb, .. } = &mut input
+            && (is_admin || !self.is_foreign(user, xid))
+        {
             match self.infer_verb(xid, *verb, replays) {
                 Ok(inferred) => *verb = inferred,
                 Err(code) => return self.cx.outbox.answer_txn(TxnAnswer::Reply { to: *to, reply: Reply::Code(code) }),
             }
         }
-        if self.cx.access.role(user) == Some(Role::Admin) {
+        if is_admin {
             self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input));
         } else {
             self.on_restricted(user, input);

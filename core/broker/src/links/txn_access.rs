@@ -22,13 +22,12 @@ impl Branches<'_> {
     }
 
     pub(super) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
-        let branch = |xid| self.transactions.home().branch(xid, self.cx.broker_ms());
         let answer = match &input {
             Input::Recover { to, scan: Scan::After(after), max } => {
                 TxnAnswer::Reply { to: *to, reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))) }
             }
             // Any XA code would tell a transaction manager with the wrong login that the branch is finished.
-            Input::Xa { to, xid, .. } if branch(xid).is_some_and(|branch| !self.may_decide(user, &branch)) => {
+            Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => {
                 let text = format!(
                     "branch {xid} does not belong to user {:?}; this needs its owner, an administrator, or the manage \
                      permission on all its queues (`packhorse permission grant`)",
@@ -39,6 +38,11 @@ impl Branches<'_> {
             _ => return self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input)),
         };
         self.cx.outbox.answer_txn(answer);
+    }
+
+    /// Returns whether the branch exists and `user` may not decide it.
+    pub(super) fn is_foreign(&self, user: &Principal, xid: &Xid) -> bool {
+        self.transactions.home().branch(xid, self.cx.broker_ms()).is_some_and(|branch| !self.may_decide(user, &branch))
     }
 
     fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {

@@ -1,4 +1,4 @@
-//! Temporary destinations on a broker with several users.
+//! Temporary destinations and XA branches on a broker with several users.
 
 use super::client::*;
 use crate::permissions::users;
@@ -98,5 +98,20 @@ fn another_user_cannot_create_the_temporary_destination_of_a_client_that_is_away
         owner.ok(world, consume(name, 1));
         connect(world, "s", "eve").fill(world, name, [1]);
         assert_eq!(owner.events(world), format!("Add:{name} 1"));
+    });
+}
+
+#[test]
+fn a_start_of_another_users_branch_is_denied_in_every_state() {
+    use TransactionOperation::{Begin, End, Prepare};
+    each(|world| {
+        world.set_users(users(&[("ann", ""), ("eve", "other=send")]));
+        let (mut owner, mut other) = (connect(world, "c", "ann"), connect(world, "s", "eve"));
+        owner.ok(world, txn(Begin, branch("x")));
+        owner.ok(world, Message { transaction_id: branch("x"), ..message("q", 1) });
+        for step in [End, Prepare] {
+            owner.call(world, txn(step, branch("x")));
+            assert_eq!(other.call(world, txn(Begin, branch("x"))), DENIED, "after {step:?}");
+        }
     });
 }
