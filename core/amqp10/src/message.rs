@@ -89,6 +89,7 @@ impl Section {
     }
 
     /// The section of any descriptor.
+    #[inline]
     fn of(descriptor: Descriptor<'_>) -> Result<Self, DecodeError> {
         Ok(match descriptor {
             Descriptor::Code(0x70) | Descriptor::Symbol("amqp:header:list") => Self::Header,
@@ -251,6 +252,7 @@ impl<'a> MessageView<'a> {
     /// What is wrong with it: [`DecodeError::condition`] is `amqp:decode-error`, or `amqp:resource-limit-exceeded` when what
     /// stands before the body is larger than [`Limits::message_head_bytes`].
     //= amqp10 3.2
+    #[inline]
     pub fn parse(bytes: &'a [u8], limits: &Limits) -> Result<Self, DecodeError> {
         match Self::parse_prefix(bytes, Some(bytes.len() as u64), limits)? {
             Some(view) => Ok(view),
@@ -577,6 +579,7 @@ fn trusted(bytes: &[u8]) -> Option<Value<'_>> {
 
 /// Writes a header section in its shortest form; nothing at all when every field is `None`.
 //= amqp10 3.2.1
+#[inline]
 pub fn write_header(
     out: &mut Vec<u8>,
     durable: Option<bool>,

@@ -85,6 +85,7 @@ impl Line {
     }
 
     /// Removes the live items from `first` to `last`, and shows each to `on_removed` before that.
+    #[inline(always)]
     pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut on_removed: impl FnMut(&Entry)) {
         let mut at = self.position(first);
         while let Some(item) = self.items.get_mut(at)

@@ -547,6 +547,7 @@ impl<'a> Ranges<'a> {
 impl Iterator for Ranges<'_> {
     type Item = (Sequence, Sequence);
 
+    #[inline(always)]
     fn next(&mut self) -> Option<(Sequence, Sequence)> {
         self.left = self.left.checked_sub(1)?;
         let first = self.before.wrapping_add(unzigzag(self.reader.varint().ok()?) as u64);

@@ -90,6 +90,7 @@ impl Batch {
     }
 
     /// Copies a small body to the end of piece 0.
+    #[inline]
     pub fn copy_body(&mut self, bytes: &[u8]) -> Body {
         debug_assert!(!self.sealed, "a sealed batch takes no more bytes");
         let offset = self.small.len() as u32;
@@ -127,6 +128,7 @@ impl Batch {
     }
 
     /// Appends an acknowledgement, or extends the previous operation if that acknowledges the preceding entry.
+    #[inline]
     pub fn acknowledge(&mut self, queue: QueueId, sequence: Sequence) {
         if let Some(Op::Acknowledge { queue: q, last, .. }) = self.ops.last_mut()
             && *q == queue
