@@ -1,4 +1,4 @@
-//! The ten longest source files, generated ones apart, and how they moved in a week. A report, not a rule: length is a habit.
+//! The ten longest source files, and how they moved in a week. A report, not a rule: length is a habit.
 
 use super::Tree;
 use std::process::Command;
@@ -9,7 +9,7 @@ const SECOND_NOUN_LINES: usize = 1_000;
 /// The report as lines of text.
 pub(super) fn report(tree: &Tree<'_>) -> Result<String, String> {
     let mut lengths = Vec::new();
-    for file in tree.ending(".rs").filter(|file| !file.ends_with("/generated.rs") && !file.contains("/generated/")) {
+    for file in tree.ending(".rs") {
         lengths.push((tree.read(file)?.lines().count(), file));
     }
     lengths.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(b.1)));
