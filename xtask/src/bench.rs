@@ -28,7 +28,7 @@ cargo xtask bench KIND
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline
 
-B1 to B6 use the `dist` profile and the others `release`, unless `--profile NAME` is given.
+B1 to B6, bridge, client, openwire and tls use the `dist` profile and the others `release`; `--profile NAME` overrides it.
 `cargo xtask bench B1 --help` lists all arguments of the scenarios.
 ";
 
@@ -51,8 +51,8 @@ impl Wanted {
         }
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
-            Some("quick" | "client" | "console" | "fanout" | "postgres") => ("packhorse-bench", "release"),
-            Some("bridge" | "openwire" | "tls") => ("packhorse-bench", "dist"),
+            Some("quick" | "console" | "fanout" | "postgres") => ("packhorse-bench", "release"),
+            Some("bridge" | "client" | "openwire" | "tls") => ("packhorse-bench", "dist"),
             Some("instructions") => {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")

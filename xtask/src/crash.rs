@@ -27,7 +27,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --store postgres  the same, with N from --kills [default: 50]
   --planted      check that the harness detects each planted fault
   --seed S       seed of the first run [default: from the clock]
-  --profile P    cargo profile [default: release]
+  --profile P    cargo profile [default: campaign]
   --faults       also delay, cut and drop client connections through a TCP proxy
   --record       replace this experiment's result in docs/durability-report.md
   --per-run N    crashes per run [default: 5]
@@ -72,7 +72,7 @@ struct Wanted {
 impl Wanted {
     fn parse(arguments: &[String]) -> Result<Wanted, String> {
         let mut rest = arguments.to_vec();
-        let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "release".to_owned());
+        let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
         let record = command::take_flag(&mut rest, "--record");
         let bridges = rest.iter().any(|word| word == "--bridges");
         match command::take(&mut rest, "--store")?.as_deref() {
@@ -184,24 +184,24 @@ mod tests {
             record: None,
             arguments: line.split_whitespace().map(str::to_owned).collect(),
         };
-        assert_eq!(parse("--kills 100"), Ok(wanted("release", "kills --count 100")));
+        assert_eq!(parse("--kills 100"), Ok(wanted("campaign", "kills --count 100")));
         assert_eq!(
             parse("--seed 7 --kills 5 --profile dev --keep"),
             Ok(wanted("dev", "kills --count 5 --seed 7 --keep"))
         );
-        assert_eq!(parse("--power 60"), Ok(wanted("release", "power --count 60")));
-        assert_eq!(parse("--flushes 30"), Ok(wanted("release", "flushes --count 30")));
-        assert_eq!(parse("--seed 3 --planted --keep"), Ok(wanted("release", "planted --seed 3 --keep")));
+        assert_eq!(parse("--power 60"), Ok(wanted("campaign", "power --count 60")));
+        assert_eq!(parse("--flushes 30"), Ok(wanted("campaign", "flushes --count 30")));
+        assert_eq!(parse("--seed 3 --planted --keep"), Ok(wanted("campaign", "planted --seed 3 --keep")));
         let recorded = parse("--record --power 5").expect("a flag of ours");
         assert_eq!(recorded.record.as_deref(), Some("power cuts"));
         assert_eq!(recorded.arguments, ["power", "--count", "5"]);
         let recorded = parse("--kills 400 --faults --record").expect("flags of ours");
         assert_eq!(recorded.record.as_deref(), Some("kills with faults"));
         assert_eq!(recorded.arguments, ["kills", "--count", "400", "--faults"]);
-        assert_eq!(parse("--kills 9 --nodes 3"), Ok(wanted("release", "nodes --count 3 --kills 9")));
-        assert_eq!(parse("--store postgres"), Ok(wanted("release", "postgres --count 50")));
-        assert_eq!(parse("--xa 20"), Ok(wanted("release", "xa --count 20")));
-        assert_eq!(parse("--pipeline 1000"), Ok(wanted("release", "pipeline --count 1000")));
+        assert_eq!(parse("--kills 9 --nodes 3"), Ok(wanted("campaign", "nodes --count 3 --kills 9")));
+        assert_eq!(parse("--store postgres"), Ok(wanted("campaign", "postgres --count 50")));
+        assert_eq!(parse("--xa 20"), Ok(wanted("campaign", "xa --count 20")));
+        assert_eq!(parse("--pipeline 1000"), Ok(wanted("campaign", "pipeline --count 1000")));
         assert!(parse("").is_err());
         assert!(parse("--kills").is_err());
         assert!(parse("--planted --record").is_err());

@@ -15,7 +15,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
   --topics       only worlds in which a topic feeds eight subscriptions on four shards
   --planted      check that the simulator detects each planted fault, or the named ones
-  --profile P    cargo profile [default: release]
+  --profile P    cargo profile [default: campaign]
   --record       replace the result in docs/durability-report.md (with --planted: docs/mutants.md)
   --dir DIR      directory for the state of a run [default: target/sim]
   --about X      with --seed, print the events of one message or client
@@ -38,7 +38,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if rest.is_empty() {
         rest.extend(["--network", "--seeds", "2000"].map(str::to_owned));
     }
-    let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "release".to_owned());
+    let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
     let record = command::take_flag(&mut rest, "--record");
     let many = rest.iter().any(|word| word == "--seeds");
     let planted = command::take_flag(&mut rest, "--planted");
