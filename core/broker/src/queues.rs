@@ -44,7 +44,7 @@ use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use capacity::Claim;
 use clock::ClockWatch;
-use driver::Driver;
+use driver::{Action, Driver};
 use duplicates::IdBudget;
 use memory::Memory;
 use operator::Operator;
@@ -205,22 +205,12 @@ impl QueueSet {
     }
 
     /// Lends a queue for something that its consumers and producers cannot notice.
-    pub(crate) fn lend<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
+    pub(crate) fn lend<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
         self.driver.slots.find(id).map(|slot| self.driver.lend(cx, slot, act))
     }
 
     /// Lends a queue, and schedules its dispatch.
-    pub(crate) fn change<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
+    pub(crate) fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
         self.driver.change(cx, id, act)
     }
 

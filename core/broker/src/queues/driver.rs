@@ -15,6 +15,11 @@ use crate::per_slot::PerSlot;
 use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
+/// What a borrower does with a queue.
+pub(crate) trait Action<R>: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R {}
+
+impl<R, F: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R> Action<R> for F {}
+
 /// The queues, together with the tables that their effects address. Any input may have any effect, so whoever gives
 /// inputs borrows all of these. Each table keeps its contents private.
 #[derive(Default)]
@@ -75,12 +80,7 @@ impl Driver {
     }
 
     /// Lends a queue for something that its consumers and producers cannot notice.
-    pub(super) fn lend<R>(
-        &mut self,
-        cx: &mut Context,
-        slot: usize,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> R {
+    pub(super) fn lend<R>(&mut self, cx: &mut Context, slot: usize, act: impl Action<R>) -> R {
         let result = act(&mut self.slots[slot], &mut cx.storage.turn(cx.now), &mut self.effects);
         self.slots.await_durable(slot);
         if !self.effects.is_empty() {
@@ -91,12 +91,7 @@ impl Driver {
     }
 
     /// Lends a queue, and schedules its dispatch.
-    pub(super) fn change<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
+    pub(super) fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
         let slot = self.slots.find(id)?;
         self.slots.wake(slot);
         Some(self.lend(cx, slot, act))
