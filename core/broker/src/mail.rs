@@ -164,12 +164,6 @@ pub(crate) enum QueuesMail {
     },
     /// To the source: the target is full or missing.
     NotReserved(EntryKey),
-    /// To the target: the entry has arrived, or never will.
-    Release {
-        to: EntryKey,
-        level: u8,
-        arrived: bool,
-    },
 }
 
 #[derive(Debug)]

@@ -426,12 +426,6 @@ impl QueueSet {
             QueuesMail::Reserve { from, to, entry } => self.driver.reserve_position(cx, from, to, entry),
             QueuesMail::Reserved { from, to, level } => self.driver.write_relocation(cx, from, to, level),
             QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),
-            QueuesMail::Release { to, level, arrived: true } => {
-                self.driver.apply_to(cx, to.queue, Input::Arrived { level, sequence: to.sequence });
-            }
-            QueuesMail::Release { to, level, arrived: false } => {
-                self.driver.apply_to(cx, to.queue, Input::Abandon { level, sequence: to.sequence });
-            }
         }
     }
 
@@ -472,10 +466,7 @@ impl QueueSet {
             }
             Request::Halt { consumer, answer_to } => self.consumers().halt(cx, consumer, answer_to),
             Request::Settle { key, outcome, receipt } => self.consumers().settle(cx, id, key, outcome, receipt),
-            Request::Retain { consumer } => self.driver.apply_to(cx, id, Input::Retain { consumer }),
-            Request::Redelivered { key } => self.driver.apply_to(cx, id, Input::Redelivered { key }),
-            Request::Expire { key } => self.driver.apply_to(cx, id, Input::Expire { key }),
-            Request::Unreadable { key } => self.driver.apply_to(cx, id, Input::Unreadable { key }),
+            Request::Input(input) => self.driver.apply_to(cx, id, input),
             Request::Unsubscribe { consumer, reason } => self.consumers().unsubscribe(cx, consumer, reason),
             Request::StageSettle { txn, key, outcome } => self.driver.stage_settle(cx, id, txn, key, outcome),
             Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),

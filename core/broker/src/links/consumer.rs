@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::mail::{CloseReason, Deliver, LinkRef, Request, Subscription, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, Resident, TxnId};
-use packhorse_queue::{ConsumerId, DeliveryKey};
+use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
 
 /// Maximum deliveries that a queue dispatches ahead of what the link has sent.
@@ -164,13 +164,15 @@ impl Consumer {
             }
             Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
             Control::EndHalt => self.halted = false,
-            Control::RetainOnRollback => broker.request(self.queue, Request::Retain { consumer: self.id }),
+            Control::RetainOnRollback => {
+                broker.request(self.queue, Request::Input(Input::Retain { consumer: self.id }))
+            }
             Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
             Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
-                broker.request(self.queue, Request::Redelivered { key })
+                broker.request(self.queue, Request::Input(Input::Redelivered { key }))
             }
             Control::Expired(delivery) if let Some(key) = self.unsettled.remove(delivery) => {
-                broker.request(self.queue, Request::Expire { key })
+                broker.request(self.queue, Request::Input(Input::Expire { key }))
             }
             Control::Redelivered(_) | Control::Expired(_) => {}
         }
@@ -331,7 +333,7 @@ impl Consumer {
         if let Some(id) = id {
             self.unsettled.remove(id);
         }
-        broker.request(self.queue, Request::Unreadable { key });
+        broker.request(self.queue, Request::Input(Input::Unreadable { key }));
     }
 
     /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.

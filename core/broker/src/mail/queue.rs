@@ -4,7 +4,7 @@ use super::{Answer, ClientKey, LinkRef, TxnAnswer};
 use crate::error::Error;
 use bytes::Bytes;
 use packhorse_model::{Content, Head, Identity, LargeId, Outcome, Overlay, ProducerId, Purpose, Resolution, TxnId};
-use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey};
+use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey, Input};
 
 #[derive(Debug)]
 pub(crate) enum Request {
@@ -57,22 +57,8 @@ pub(crate) enum Request {
         outcome: Outcome,
         receipt: Option<Receipt>,
     },
-    /// From now on, a rollback leaves the consumer's deliveries with it.
-    Retain {
-        consumer: ConsumerId,
-    },
-    /// The client has redelivered a message from its own copy.
-    Redelivered {
-        key: DeliveryKey,
-    },
-    /// The client has discarded a message as expired.
-    Expire {
-        key: DeliveryKey,
-    },
-    /// The file of this large message cannot be read.
-    Unreadable {
-        key: DeliveryKey,
-    },
+    /// An input that concerns only the queue, and has no answer.
+    Input(Input<'static>),
     Unsubscribe {
         consumer: ConsumerId,
         reason: CloseReason,

@@ -7,7 +7,7 @@
 use super::driver::Driver;
 use super::operator::Operator;
 use crate::context::{Context, Notice};
-use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
+use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry, Request};
 use crate::storage::Due;
 use crate::topology::{Topology, Waiter};
 use bytes::Bytes;
@@ -208,7 +208,11 @@ impl Driver {
     /// Writes the record that moves the entry to its reserved position.
     pub(super) fn write_relocation(&mut self, cx: &mut Context, from: EntryKey, to: EntryKey, level: u8) {
         let target_shard = cx.outbox.owner(to.queue);
-        let release = |arrived| Body::Queues(QueuesMail::Release { to, level, arrived });
+        let EntryKey { queue, sequence } = to;
+        let release = |arrived| {
+            let input = if arrived { Input::Arrived { level, sequence } } else { Input::Abandon { level, sequence } };
+            Body::Queues(QueuesMail::Request { queue, request: Request::Input(input) })
+        };
         let replacement = self.relocations.in_flight.get_mut(&from).and_then(|entry| entry.replacement.take());
         let Some((slot, relocation)) = self.take_relocation(from) else {
             return cx.outbox.send(target_shard, release(false));
@@ -218,7 +222,7 @@ impl Driver {
             self.apply(cx, slot, Input::Relocate { key, to, stored: stored && replacement.is_none() }).settled();
         if let Some((head, bytes)) = replacement.filter(|_| moved) {
             // The source has acknowledged the original in the same batch, so a crash keeps exactly one of the two.
-            let (EntryKey { queue, sequence }, batch) = (to, cx.storage.batch());
+            let batch = cx.storage.batch();
             let content = Stored::Body(batch.share_body(bytes));
             batch.push(Op::Enqueue { queue, sequence, head, content, volatile: !head.persistent() });
         }
