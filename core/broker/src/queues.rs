@@ -42,7 +42,6 @@ use crate::options::Options;
 use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
-use capacity::Claim;
 use clock::ClockWatch;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
@@ -439,10 +438,7 @@ impl QueueSet {
             Request::OpenProducer { from, numbering } => {
                 self.publisher().open_numbered_producer(cx, id, from, numbering)
             }
-            Request::Capacity { from, mean_bytes, bridges } => {
-                let claim = Claim { mean_bytes, bridges };
-                self.backpressure.request_capacity(cx, &mut self.driver.slots, id, from, claim);
-            }
+            Request::Capacity(claim) => self.backpressure.request_capacity(cx, &mut self.driver.slots, id, claim),
             Request::OpenRelay { from } => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     self.backpressure.waiting.open_relay(slot, from);

@@ -4,7 +4,7 @@
 
 use super::{Broker, Producer, TxnWork};
 use crate::config::Config;
-use crate::mail::{Overdraft, Request};
+use crate::mail::{Claim, Overdraft, Request};
 
 /// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when it commits.
 const FAILED_TXN_CREDIT: u64 = 256;
@@ -84,7 +84,7 @@ impl Producer {
         if self.credit.asked_with.is_none() {
             (self.credit.asked_with, self.credit.registered) = (Some(credit), true);
             let (mean_bytes, bridges) = (self.credit.expected_bytes(), self.credit.bridges());
-            broker.request(self.route.queue, Request::Capacity { from: self.link, mean_bytes, bridges });
+            broker.request(self.route.queue, Request::Capacity(Claim { from: self.link, mean_bytes, bridges }));
         }
     }
 

@@ -15,12 +15,7 @@ pub(crate) enum Request {
         numbering: Numbering,
     },
     /// A producer of a queue with limits asks for credit. Answered when the queue has capacity.
-    Capacity {
-        from: LinkRef,
-        mean_bytes: u64,
-        /// The link belongs to a bridge, which waits even if the queue rejects clients.
-        bridges: bool,
-    },
+    Capacity(Claim),
     /// A producer without an address is about to send to this queue, which has limits.
     OpenRelay {
         from: LinkRef,
@@ -89,6 +84,15 @@ pub(crate) enum Request {
         txn: TxnId,
         operations: u64,
     },
+}
+
+/// A producer's request for capacity.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim {
+    pub(crate) from: LinkRef,
+    pub(crate) mean_bytes: u64,
+    /// The link belongs to a bridge, which waits even if the queue rejects clients.
+    pub(crate) bridges: bool,
 }
 
 /// A message on its way into a queue.

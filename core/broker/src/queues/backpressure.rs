@@ -1,6 +1,6 @@
 //! The three ways in which a full queue holds its producers back, and which producers are blocked by any of them.
 
-use super::capacity::{Capacity, Claim};
+use super::capacity::Capacity;
 use super::driver::Driver;
 use super::limits::describe_full;
 use super::overflow::Overflows;
@@ -8,7 +8,7 @@ use super::slots::Slots;
 use super::waiting::WaitingMessages;
 use crate::command::{Blocked, ClientId};
 use crate::context::{Context, Notice};
-use crate::mail::LinkRef;
+use crate::mail::{Claim, LinkRef};
 use packhorse_model::{QueueId, QueueKind, SortedSet};
 
 #[derive(Debug, Default)]
@@ -22,19 +22,12 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    pub(super) fn request_capacity(
-        &mut self,
-        cx: &mut Context,
-        slots: &mut Slots,
-        id: QueueId,
-        from: LinkRef,
-        claim: Claim,
-    ) {
+    pub(super) fn request_capacity(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, claim: Claim) {
         // The links of a deleted queue are about to end.
         let Some(slot) = slots.find(id) else { return };
         slots.wake(slot);
         let queue = &slots[slot];
-        if !self.capacity.request(cx, slot, queue, self.waiting.of(slot), from, claim)
+        if !self.capacity.request(cx, slot, queue, self.waiting.of(slot), claim)
             && let Some(limit) = queue.full()
         {
             cx.record_notice(Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));

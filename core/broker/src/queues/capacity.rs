@@ -8,7 +8,7 @@ use super::capacity_for_peers;
 use super::driver::Driver;
 use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
-use crate::mail::{Answer, LinkRef, Overdraft, ProducerSignal};
+use crate::mail::{Answer, Claim, LinkRef, Overdraft, ProducerSignal};
 use crate::per_slot::PerSlot;
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_queue::{Empty, Queue};
@@ -16,13 +16,6 @@ use std::sync::Arc;
 
 /// How often a queue that stays full looks for stalled transactions.
 const STALL_CHECK_US: u64 = 100_000;
-
-/// A producer's request for capacity.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Claim {
-    pub(super) mean_bytes: u64,
-    pub(super) bridges: bool,
-}
 
 impl Claim {
     fn share(self, queue: &Queue, producers: u64) -> Option<u64> {
@@ -119,19 +112,18 @@ impl Capacity {
         slot: usize,
         queue: &Queue,
         waiting: &Waiting,
-        from: LinkRef,
         claim: Claim,
     ) -> bool {
         let producers = &mut self.0[slot];
-        let is_new = producers.links.insert(from);
+        let is_new = producers.links.insert(claim.from);
         let count = producers.links.len() as u64;
         // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum below twice the limit.
         let share = claim.share(queue, if is_new { count * count } else { count });
         if let Some(share) = share.filter(|_| waiting.is_empty()) {
-            cx.outbox.answer(from, Answer::Producer(ProducerSignal::Capacity { share }));
+            cx.outbox.answer(claim.from, Answer::Producer(ProducerSignal::Capacity { share }));
             return true;
         }
-        producers.blocked.insert(from, claim);
+        producers.blocked.insert(claim.from, claim);
         false
     }
 
