@@ -110,8 +110,8 @@ impl QueueSet {
     }
 
     #[inline]
-    pub(crate) fn consumers(&mut self) -> Consumers<'_> {
-        Consumers { driver: &mut self.driver, watches: &mut self.watches, topics: &mut self.topics }
+    pub(crate) fn consumers<'a>(&'a mut self, cx: &'a mut Context) -> Consumers<'a> {
+        Consumers { cx, driver: &mut self.driver, watches: &mut self.watches, topics: &mut self.topics }
     }
 
     pub(crate) fn topics(&self) -> TopicView<'_> {
@@ -455,15 +455,15 @@ impl QueueSet {
                 }
             }
             Request::Subscribe { from, subscription, options } => {
-                self.consumers().subscribe(cx, id, from, subscription, *options)
+                self.consumers(cx).subscribe(id, from, subscription, *options)
             }
             Request::Credit { consumer, limit, further, drain } => {
-                self.consumers().set_credit(cx, consumer, limit, further, drain)
+                self.consumers(cx).set_credit(consumer, limit, further, drain)
             }
-            Request::Halt { consumer, answer_to } => self.consumers().halt(cx, consumer, answer_to),
-            Request::Settle { key, outcome, receipt } => self.consumers().settle(cx, id, key, outcome, receipt),
+            Request::Halt { consumer, answer_to } => self.consumers(cx).halt(consumer, answer_to),
+            Request::Settle { key, outcome, receipt } => self.consumers(cx).settle(id, key, outcome, receipt),
             Request::Input(input) => self.driver.apply_to(cx, id, input),
-            Request::Unsubscribe { consumer, reason } => self.consumers().unsubscribe(cx, consumer, reason),
+            Request::Unsubscribe { consumer, reason } => self.consumers(cx).unsubscribe(consumer, reason),
             Request::StageSettle { txn, key, outcome } => self.driver.stage_settle(cx, id, txn, key, outcome),
             Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
             Request::Gather { txn, operations, purpose } => {

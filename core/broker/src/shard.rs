@@ -215,7 +215,7 @@ impl<S: Store> Shard<S> {
         let Owners { cx, topology, queues, lanes, .. } = owners;
         lanes.update_topics(&mut Host { cx, topology, queues });
         lanes.end_turn(cx, queues);
-        queues.consumers().answer_drains(cx);
+        queues.consumers(cx).answer_drains();
         owners.deliver_all(connections);
         owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.

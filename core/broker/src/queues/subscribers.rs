@@ -102,6 +102,7 @@ impl Subscribers {
 
 /// Serves the requests of consumers.
 pub(crate) struct Consumers<'a> {
+    pub(super) cx: &'a mut Context,
     pub(super) driver: &'a mut Driver,
     pub(super) watches: &'a mut Watches,
     pub(super) topics: &'a mut Topics,
@@ -114,36 +115,32 @@ impl Consumers<'_> {
 
     pub(super) fn subscribe(
         &mut self,
-        cx: &mut Context,
         id: QueueId,
         from: LinkRef,
         subscription: Subscription,
         options: ConsumerOptions,
     ) {
         let Some(slot) = self.driver.slots.find(id) else {
-            return cx.outbox.answer(from, Answer::Ended(Error::deleted_while_opening()));
+            return self.cx.outbox.answer(from, Answer::Ended(Error::deleted_while_opening()));
         };
         let consumer = self.driver.subscribers.insert(from, slot, subscription);
         let Subscription { pre_settled, browses, bridges } = subscription;
         self.watches.demand_mut(slot).bridges += u64::from(bridges);
-        self.driver.apply(
-            cx,
-            slot,
-            if browses { Input::Browse { consumer } } else { Input::Subscribe { consumer, pre_settled } },
-        );
+        let input = if browses { Input::Browse { consumer } } else { Input::Subscribe { consumer, pre_settled } };
+        self.driver.apply(self.cx, slot, input);
         self.driver.slots[slot].set_consumer_options(consumer, options);
         let subscribed = OpenStep::Subscribed { queue: id, consumer }.of(from);
-        if cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
-            cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
+        if self.cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
+            self.cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
             // The subscription may be new.
-            cx.send_when_durable(from.shard, subscribed);
+            self.cx.send_when_durable(from.shard, subscribed);
         } else {
-            cx.outbox.send(from.shard, subscribed);
+            self.cx.outbox.send(from.shard, subscribed);
         }
     }
 
-    pub(super) fn unsubscribe(&mut self, cx: &mut Context, consumer: ConsumerId, reason: CloseReason) {
+    pub(super) fn unsubscribe(&mut self, consumer: ConsumerId, reason: CloseReason) {
         let Some(subscriber) = self.driver.subscribers.remove(consumer) else { return };
         let demand = self.watches.demand_mut(subscriber.slot);
         demand.credit -= u64::from(subscriber.further);
@@ -155,14 +152,14 @@ impl Consumers<'_> {
             CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
             _ => Input::Unsubscribe { consumer, lost: reason != CloseReason::Clean },
         };
-        self.driver.apply(cx, subscriber.slot, input);
+        self.driver.apply(self.cx, subscriber.slot, input);
         let id = self.driver.slots[subscriber.slot].id();
         if id.kind() == QueueKind::Subscription {
-            cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
+            self.cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
         }
     }
 
-    pub(super) fn set_credit(&mut self, cx: &mut Context, consumer: ConsumerId, limit: u64, further: u32, drain: bool) {
+    pub(super) fn set_credit(&mut self, consumer: ConsumerId, limit: u64, further: u32, drain: bool) {
         let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else { return };
         let (slot, consumes) = (subscriber.slot, !subscriber.subscription.browses);
         if consumes {
@@ -171,25 +168,25 @@ impl Consumers<'_> {
                 demand.credit + u64::from(further) - u64::from(std::mem::replace(&mut subscriber.further, further));
         }
         if drain {
-            self.driver.subscribers.drains.insert(consumer, (limit, cx.now.mono_ms()));
-            self.topics.on_drain(cx, slot, self.driver.slots[slot].id());
+            self.driver.subscribers.drains.insert(consumer, (limit, self.cx.now.mono_ms()));
+            self.topics.on_drain(self.cx, slot, self.driver.slots[slot].id());
         } else {
             self.driver.subscribers.drains.remove(&consumer);
         }
-        self.driver.apply(cx, slot, Input::Credit { consumer, limit });
+        self.driver.apply(self.cx, slot, Input::Credit { consumer, limit });
         let queue = &mut self.driver.slots[slot];
         queue.expect_credit(consumer, further);
-        self.watches.note_credit(slot, cx.now.mono_ms(), drain, || consumes && queue.credit_of(consumer) > 0);
+        self.watches.note_credit(slot, self.cx.now.mono_ms(), drain, || consumes && queue.credit_of(consumer) > 0);
     }
 
     #[cold]
-    pub(super) fn halt(&mut self, cx: &mut Context, consumer: ConsumerId, answer_to: LinkRef) {
-        self.set_credit(cx, consumer, 0, 0, false);
-        cx.outbox.answer(answer_to, Answer::Halted);
+    pub(super) fn halt(&mut self, consumer: ConsumerId, answer_to: LinkRef) {
+        self.set_credit(consumer, 0, 0, false);
+        self.cx.outbox.answer(answer_to, Answer::Halted);
     }
 
     /// Answers the drains of consumers that have used their credit or that the queue has nothing for.
-    pub(crate) fn answer_drains(&mut self, cx: &mut Context) {
+    pub(crate) fn answer_drains(&mut self) {
         if self.driver.subscribers.drains.is_empty() {
             return;
         }
@@ -199,13 +196,13 @@ impl Consumers<'_> {
             let queue = &self.driver.slots[slot];
             let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
                 && !subscription.browses
-                && cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
+                && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
             // A matching queue may stay busy with other consumers' messages.
             let is_busy = self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
             let waits = queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
             if !waits {
-                self.driver.apply(cx, slot, Input::Credit { consumer, limit: 0 });
-                cx.outbox.answer(link, Answer::Drained { limit });
+                self.driver.apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
+                self.cx.outbox.answer(link, Answer::Drained { limit });
             }
             waits
         });
@@ -213,23 +210,16 @@ impl Consumers<'_> {
     }
 
     #[inline]
-    pub(super) fn settle(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        key: DeliveryKey,
-        mut outcome: Outcome,
-        receipt: Option<Receipt>,
-    ) {
+    pub(super) fn settle(&mut self, id: QueueId, key: DeliveryKey, mut outcome: Outcome, receipt: Option<Receipt>) {
         let settled = self.driver.slots.find(id).is_some_and(|slot| {
             merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
-            self.driver.apply(cx, slot, Input::Settle { key, outcome }).settled()
+            self.driver.apply(self.cx, slot, Input::Settle { key, outcome }).settled()
         });
         // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
         if let Some(receipt) = receipt
             && !(settled && self.driver.relocations.hold_receipt(id, key, receipt))
         {
-            cx.when_durable(Due::Settled(receipt));
+            self.cx.when_durable(Due::Settled(receipt));
         }
     }
 }

@@ -113,7 +113,7 @@ impl Subscriptions<'_> {
             }
             TargetMail::Subscribe(id, join) => {
                 let Join { from, subscription, options, .. } = *join;
-                self.queues.consumers().subscribe(self.cx, id, from, subscription, options);
+                self.queues.consumers(self.cx).subscribe(id, from, subscription, options);
             }
             TargetMail::End(id, reason) => self.end_hosted(id, reason),
             TargetMail::Round(round) => hosted.intake.on_round(self.cx, driver, *round),
