@@ -165,9 +165,9 @@ impl Meter {
 }
 
 impl Lanes {
-    pub(crate) fn recover(&mut self, cx: &mut Context, queues: &mut QueueSet, lane: &RecoveredLane) {
-        queues.change(cx, lane.id.queue, |queue, turn, _| queue.recover_lane(lane, turn));
-        self.at(cx, queues, lane.id.queue, |station, env| station.recover(env, lane));
+    pub(crate) fn recover(&mut self, host: &mut Host<'_>, lane: &RecoveredLane) {
+        host.queues.change(host.cx, lane.id.queue, |queue, turn, _| queue.recover_lane(lane, turn));
+        self.at(host, lane.id.queue, |station, env| station.recover(env, lane));
     }
 
     pub(crate) fn on_mail(&mut self, host: &mut Host<'_>, mail: LanesMail) {
@@ -228,9 +228,9 @@ impl Lanes {
             }
             LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
             LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
-            LanesMail::Large(id, event) => self.at(cx, queues, id, |station, env| station.on_large(env, event)),
+            LanesMail::Large(id, event) => self.at(host, id, |station, env| station.on_large(env, event)),
             LanesMail::Plain(session, id, role, status) => {
-                self.at(cx, queues, id, |station, env| station.on_plain_status(env, session, role, *status))
+                self.at(host, id, |station, env| station.on_plain_status(env, session, role, *status))
             }
             LanesMail::Survey(mut survey) => {
                 self.survey(cx, queues, &mut survey);
@@ -239,7 +239,7 @@ impl Lanes {
                     None => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Surveyed(survey))),
                 }
             }
-            LanesMail::Abandon(abandonment) => self.abandon(cx, queues, abandonment),
+            LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
         }
     }
 
@@ -256,33 +256,27 @@ impl Lanes {
         self.stations.keys().for_each(|id| self.shared.agenda.push(*id));
     }
 
-    fn abandon(&mut self, cx: &mut Context, queues: &mut QueueSet, mut abandonment: Box<Abandonment>) {
+    fn abandon(&mut self, host: &mut Host<'_>, mut abandonment: Box<Abandonment>) {
         self.shared.outlets.remove(|session| session.peer() == abandonment.peer);
         if let AbandonCause::Command(_) = abandonment.cause {
-            self.keep_messages_for(cx, queues, &|neighbor| neighbor.peer == abandonment.peer);
-            self.topics.interests.forget(cx, &|neighbor| neighbor.peer == abandonment.peer);
+            self.keep_messages_for(host.cx, host.queues, &|neighbor| neighbor.peer == abandonment.peer);
+            self.topics.interests.forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
             self.topics.hearsay.abandon(abandonment.peer);
         }
         self.review();
         for id in self.stations.keys().copied().collect::<Vec<_>>() {
-            self.at(cx, queues, id, |station, env| station.abandon(env, &mut abandonment));
+            self.at(host, id, |station, env| station.abandon(env, &mut abandonment));
         }
-        cx.when_durable(match next_shard(cx) {
+        host.cx.when_durable(match next_shard(host.cx) {
             Some(shard) => Due::mail(shard, Body::Lanes(LanesMail::Abandon(abandonment))),
             None => Due::mail(REGISTRY, Body::Peers(PeersMail::Abandoned(abandonment))),
         });
     }
 
     /// Acts on the lanes of a queue, and puts it on the agenda.
-    fn at(
-        &mut self,
-        cx: &mut Context,
-        queues: &mut QueueSet,
-        id: QueueId,
-        act: impl FnOnce(&mut Station, &mut Env<'_>),
-    ) {
-        let (station, mut env) =
-            (self.stations.entry(id).or_default(), Env { id, cx, queues, shared: &mut self.shared });
+    fn at(&mut self, host: &mut Host<'_>, id: QueueId, act: impl FnOnce(&mut Station, &mut Env<'_>)) {
+        let station = self.stations.entry(id).or_default();
+        let mut env = Env { id, cx: host.cx, queues: host.queues, shared: &mut self.shared };
         station.renew_pairings(&mut env);
         act(station, &mut env);
         env.revisit();

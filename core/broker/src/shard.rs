@@ -386,7 +386,7 @@ impl Recovery {
                     None => {}
                 },
                 Recovered::NextQueueId(id) => topology.recover_next_id(id),
-                Recovered::Lane(lane) => lanes.recover(cx, queues, &lane),
+                Recovered::Lane(lane) => lanes.recover(&mut Host { cx, topology, queues }, &lane),
                 Recovered::Entry(_)
                 | Recovered::Page(_)
                 | Recovered::BranchOp(_)

@@ -133,16 +133,15 @@ impl Lanes {
     }
 
     fn on_frame(&mut self, host: &mut Host<'_>, from: &Session, to: Option<QueueId>, frame: Frame<'_>) {
-        let Host { cx, queues, .. } = host;
         match frame {
             Frame::ToTarget { source, target, body } => {
-                self.at(cx, queues, target, |station, env| station.on_source_frame(env, from, source, body))
+                self.at(host, target, |station, env| station.on_source_frame(env, from, source, body))
             }
             Frame::ToSource { source, target, body } => {
-                self.at(cx, queues, source, |station, env| station.on_target_frame(env, from, target, body))
+                self.at(host, source, |station, env| station.on_target_frame(env, from, target, body))
             }
-            Frame::Advert(advert) => match to.filter(|id| queues.get(*id).is_some()) {
-                Some(id) => self.at(cx, queues, id, |station, env| station.on_advert(env, from.id, advert)),
+            Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
+                Some(id) => self.at(host, id, |station, env| station.on_advert(env, from.id, advert)),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
             Frame::Refresh => {

@@ -65,9 +65,7 @@ impl Lanes {
         {
             let proxy = queue.id;
             host.queues.create(host.cx, host.topology, queue);
-            self.at(host.cx, host.queues, proxy, |station, _| {
-                station.reply_path.iter_mut().for_each(|path| path.hops = hops - 1)
-            });
+            self.at(host, proxy, |station, _| station.reply_path.iter_mut().for_each(|path| path.hops = hops - 1));
         }
         self.on_resolved(host, id, advert);
     }

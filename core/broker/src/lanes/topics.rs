@@ -254,7 +254,7 @@ impl Lanes {
             self.route_topics(host, &pattern);
         }
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
-            self.at(host.cx, host.queues, id, |station, env| station.on_advert(env, from.id, advert));
+            self.at(host, id, |station, env| station.on_advert(env, from.id, advert));
         } else if advert.question > 0 {
             let refusal = Some(if may_send { LaneRefusal::NotFound } else { LaneRefusal::Unauthorized });
             let state = QueueState { refusal, ..QueueState::default() };
