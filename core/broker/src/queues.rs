@@ -467,11 +467,9 @@ impl QueueSet {
             Request::StageSettle { txn, key, outcome } => self.driver.stage_settle(cx, id, txn, key, outcome),
             Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
             Request::Gather { txn, operations, purpose } => {
-                let slot = self.driver.slots.find(id);
-                if let Some(slot) = slot {
-                    self.backpressure.waiting.remember_fillers(slot, &self.driver.slots[slot]);
-                }
-                self.driver.gather(cx, id, slot, txn, operations, purpose);
+                let Some(slot) = self.driver.slots.find(id) else { return staged::hand_over_deleted(cx, id, txn) };
+                self.backpressure.waiting.remember_fillers(slot, &self.driver.slots[slot]);
+                self.driver.gather(cx, slot, txn, operations, purpose);
             }
             Request::Apply { txn, operations, resolution } => {
                 let buffers = self.driver.staged.resolve(cx, id, txn, resolution);

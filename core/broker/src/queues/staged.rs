@@ -162,7 +162,7 @@ pub(super) fn fail_for_deletion(cx: &mut Context, queue: QueueId, txn: TxnId) {
 }
 
 /// Answers a home that asks for its part in a deleted queue, by the rule of [`fail_for_deletion`].
-fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
+pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
     let empty = Gathered::Ready { part: TxnPart::default(), persistent: false, volatile: 0 };
     let answer = if queue.is_transient() { empty } else { Gathered::Gone };
     cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer });
@@ -223,20 +223,9 @@ impl Driver {
         self.run_effects(cx, slot);
     }
 
-    /// Asks queue `id` for a transaction's part. It has no slot if it was deleted.
-    pub(super) fn gather(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        slot: Option<usize>,
-        txn: TxnId,
-        operations: u64,
-        purpose: Purpose,
-    ) {
-        let Some(slot) = slot else {
-            return hand_over_deleted(cx, id, txn);
-        };
-        self.staged.part(id, txn).stage = Stage::Requested;
+    /// Asks a queue for a transaction's part.
+    pub(super) fn gather(&mut self, cx: &mut Context, slot: usize, txn: TxnId, operations: u64, purpose: Purpose) {
+        self.staged.part(self.slots[slot].id(), txn).stage = Stage::Requested;
         self.apply(cx, slot, Input::Gather { txn, operations, purpose });
     }
 
