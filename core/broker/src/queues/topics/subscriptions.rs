@@ -31,22 +31,6 @@ impl TopicView<'_> {
         self.binding(id).map(|_| (id, binding.clone()))
     }
 
-    fn removable_subscription(
-        self,
-        cx: &Context,
-        topology: &Topology,
-        user: &Principal,
-        key: &SubscriptionKey,
-    ) -> Result<QueueId, Error> {
-        let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
-        let (id, binding) = self.find_subscription(topology, key).ok_or_else(missing)?;
-        cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
-        if self.consumers(id) > 0 || self.is_active_elsewhere(id) {
-            return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
-        }
-        Ok(id)
-    }
-
     /// Returns the named subscription that a client's request is about, and the shard of that client.
     fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
         let (key, link) = match request {
@@ -122,15 +106,13 @@ impl Subscriptions<'_> {
                     self.cx.send_when_durable(to.shard, Body::Links(answer));
                 }
             }
-            TopicsMail::Remove(key, user, receipt) => {
-                match self.queues.topics().removable_subscription(self.cx, self.topology, &user, &key) {
-                    Ok(id) => {
-                        self.end_subscription(id, DiscardReason::Unsubscribed);
-                        self.cx.when_durable(Due::Settled(receipt));
-                    }
-                    Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
+            TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(&user, &key) {
+                Ok(id) => {
+                    self.end_subscription(id, DiscardReason::Unsubscribed);
+                    self.cx.when_durable(Due::Settled(receipt));
                 }
-            }
+                Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
+            },
             TopicsMail::End(id, reason) => self.end_subscription(id, reason),
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
@@ -147,6 +129,17 @@ impl Subscriptions<'_> {
             TopicsMail::Poll(id) => self.queues.topics_mut().topics.polls.push((id, self.cx.now.mono_ms())),
             TopicsMail::Report(report) => self.queues.topics_mut().on_report(self.cx, *report),
         }
+    }
+
+    fn removable_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Result<QueueId, Error> {
+        let topics = self.queues.topics();
+        let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
+        let (id, binding) = topics.find_subscription(self.topology, key).ok_or_else(missing)?;
+        self.cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
+        if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
+            return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
+        }
+        Ok(id)
     }
 
     /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when that is durable.
