@@ -88,26 +88,7 @@ impl Publisher<'_> {
     }
 
     fn check_identity(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) -> bool {
-        match self.is_duplicate(cx, slot, identity, message.completion) {
-            Ok(false) => return true,
-            Ok(true) => self.drop_duplicate(cx, slot, identity, message),
-            Err(rejection) => {
-                let id = self.driver.slots[slot].id();
-                rejection.send(cx, self.driver, id, message);
-            }
-        }
-        false
-    }
-
-    /// Returns whether the queue has stored this message before. Fails if the queue cannot tell.
-    fn is_duplicate(
-        &mut self,
-        cx: &mut Context,
-        slot: usize,
-        identity: &Identity,
-        completion: Completion,
-    ) -> Result<bool, Rejection> {
-        let txn = if let Completion::Stage(txn) = completion { Some(txn) } else { None };
+        let txn = if let Completion::Stage(txn) = message.completion { Some(txn) } else { None };
         let queue::Answer::Known(known) = self.driver.apply(cx, slot, Input::Look { identity: *identity, txn }) else {
             unreachable!("a queue answers a lookup with what it knows")
         };
@@ -116,9 +97,13 @@ impl Publisher<'_> {
                 if let Identity::Id(_) = identity {
                     self.id_budget.enforce(cx, &mut self.driver.slots, slot);
                 }
-                return Ok(false);
+                return true;
             }
-            Known::Stored => return Ok(txn.is_some() || !planted(Planted::StoreAgain)),
+            Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return true,
+            Known::Stored => {
+                self.drop_duplicate(cx, slot, identity, message);
+                return false;
+            }
             Known::Lost => {
                 let problem = "the queue no longer remembers whether it was stored before; \
                                check that before sending it under a new number";
@@ -134,7 +119,10 @@ impl Publisher<'_> {
             Identity::Number(numbered) => format!("message {} of this producer", numbered.number),
             Identity::Id(_) => "the message with this duplicate id".to_string(),
         };
-        Err(Rejection { error: Error::new(kind, format!("{subject} was not stored: {problem}")), cause })
+        let error = Error::new(kind, format!("{subject} was not stored: {problem}"));
+        let id = self.driver.slots[slot].id();
+        Rejection { error, cause }.send(cx, self.driver, id, message);
+        false
     }
 
     /// Completes the publish of a duplicate without storing it. The confirm waits until the original is durable.
