@@ -180,10 +180,11 @@ mod tests {
     #[test]
     fn a_deleted_subscription_leaves_the_lists_of_all_nodes() {
         let (deleted, kept, nodes) = (QueueId(1), QueueId(2), [BrokerId([1; 16]), BrokerId([2; 16])]);
-        let differing = SortedMap::from_iter([(nodes[0], [deleted, kept].into()), (nodes[1], [deleted].into())]);
-        let mut hosted = Hosted { named: [deleted, kept].into(), differing, ..Hosted::default() };
+        let set = |ids: &[QueueId]| SortedSet::from_iter(ids.iter().copied());
+        let differing = SortedMap::from_iter([(nodes[0], set(&[deleted, kept])), (nodes[1], set(&[deleted]))]);
+        let mut hosted = Hosted { named: set(&[deleted, kept]), differing, ..Hosted::default() };
         hosted.remove_queue(0, deleted);
-        assert_eq!(hosted.differing, SortedMap::from_iter([(nodes[0], [kept].into()), (nodes[1], [].into())]));
+        assert_eq!(hosted.differing, SortedMap::from_iter([(nodes[0], set(&[kept])), (nodes[1], set(&[]))]));
         assert_eq!(nodes.map(|node| hosted.may_pair(kept, node)), [false, true]);
     }
 }
