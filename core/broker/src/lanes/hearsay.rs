@@ -103,16 +103,10 @@ impl Hearsay {
     }
 
     /// Creates only what is new in the list, so that an operator can delete a queue on one node after the other.
-    pub(super) fn on_virtual_queues(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        from: &Session,
-        names: Vec<QueueName>,
-    ) {
+    pub(super) fn on_virtual_queues(&mut self, host: &mut Host<'_>, from: &Session, names: Vec<QueueName>) {
         let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
         let old = std::mem::replace(known, SortedSet::from_iter(names));
-        known.difference(&old).for_each(|name| require_virtual_queue(cx, topology, name.as_str()));
+        known.difference(&old).for_each(|name| require_virtual_queue(host.cx, host.topology, name.as_str()));
     }
 }
 

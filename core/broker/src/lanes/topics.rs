@@ -216,7 +216,7 @@ impl Lanes {
                 }
             }
             TopicFrame::VirtualQueues(names) if from.is_cluster() => {
-                self.topics.hearsay.on_virtual_queues(host.cx, host.topology, from, names)
+                self.topics.hearsay.on_virtual_queues(host, from, names)
             }
             TopicFrame::Sync { relay } if from.is_cluster() => self.topics.propagation.on_sync(host.cx, from.id, relay),
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
