@@ -127,13 +127,7 @@ pub(crate) enum QueuesMail {
     /// The record of a new queue is durable, and the receiver owns the queue.
     Create(QueueDefinition),
     /// Answered by [`OpenStep::TemporaryCreated`] or [`Answer::Ended`].
-    CreateTemporary {
-        name: QueueName,
-        /// The name that the client chose.
-        alias: Option<Arc<str>>,
-        creator: LinkRef,
-        user: Option<Arc<str>>,
-    },
+    CreateTemporary(NewTemporary),
     DeleteTemporary(QueueName),
     /// The queue has become, or has stopped being, another queue's dead-letter queue.
     DeadLetterRole {
@@ -164,6 +158,15 @@ pub(crate) enum QueuesMail {
     },
     /// To the source: the target is full or missing.
     NotReserved(EntryKey),
+}
+
+#[derive(Debug)]
+pub(crate) struct NewTemporary {
+    pub(crate) name: QueueName,
+    /// The name that the client chose.
+    pub(crate) alias: Option<Arc<str>>,
+    pub(crate) creator: LinkRef,
+    pub(crate) user: Option<Arc<str>>,
 }
 
 #[derive(Debug)]

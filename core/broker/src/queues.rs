@@ -36,7 +36,8 @@ use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{
-    AdminMail, Answer, Body, LinkRef, LinksMail, Message, OpenStep, QueueDefinition, QueuesMail, Request, TopologyMail,
+    AdminMail, Answer, Body, LinkRef, LinksMail, Message, NewTemporary, OpenStep, QueueDefinition, QueuesMail, Request,
+    TopologyMail,
 };
 use crate::options::Options;
 use crate::topology::{FIRST_RESERVE, Topology};
@@ -47,14 +48,13 @@ use driver::{Action, Driver};
 use duplicates::IdBudget;
 use memory::Memory;
 use operator::Operator;
-use packhorse_model::{OnFull, QueueId, QueueKind, QueueName, Seed, Sequence, TxnId};
+use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
 use packhorse_queue::{Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window};
 use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
 use retired::Retired;
-use std::sync::Arc;
 use subscribers::Consumers;
 use temporary::ReservedIds;
 use topics::{TopicView, Topics, TopicsMut};
@@ -345,20 +345,13 @@ impl QueueSet {
         }
     }
 
-    fn create_temporary(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        name: QueueName,
-        alias: Option<Arc<str>>,
-        creator: LinkRef,
-        user: Option<&Arc<str>>,
-    ) {
+    fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
+        let NewTemporary { name, alias, creator, user } = new;
         let reserved = match &alias {
-            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user),
+            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
             _ => Ok(()),
         };
-        match reserved.and_then(|()| topology.define_temporary(cx, name, user)) {
+        match reserved.and_then(|()| topology.define_temporary(cx, name, user.as_ref())) {
             Ok(queue) => {
                 let id = queue.id;
                 self.create(cx, topology, queue);
@@ -392,9 +385,7 @@ impl QueueSet {
             QueuesMail::Topics(mail) => self.subscriptions(cx, topology).on_topics_mail(mail),
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
-            QueuesMail::CreateTemporary { name, alias, creator, user } => {
-                self.create_temporary(cx, topology, name, alias, creator, user.as_ref())
-            }
+            QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
             QueuesMail::DeleteTemporary(name) => {
                 if let Some(id) = topology.temporary(&name) {
                     self.delete_temporary(cx, id, "the link that created the temporary destination has closed");

@@ -2,7 +2,7 @@
 
 use super::{Addresses, Broker};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, LinkRef, Principal, QueuesMail, REGISTRY};
+use crate::mail::{Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY};
 use packhorse_access::Role;
 use packhorse_model::{ConnectionId, QueueName, ShardId, SortedMap, Temporary};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Broker<'_> {
     /// Begins to create the destination that was named for `link`. Returns whether there is one.
     pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
         let Some((name, shard, alias)) = self.links.temporaries.by_creator.get(&link).cloned() else { return false };
-        let mail = QueuesMail::CreateTemporary { name, alias, creator: link, user: user.user().cloned() };
+        let mail = QueuesMail::CreateTemporary(NewTemporary { name, alias, creator: link, user: user.user().cloned() });
         self.cx.outbox.send(shard, Body::Queues(mail));
         true
     }
