@@ -15,9 +15,15 @@ pub(crate) trait Encoder {
     fn flag(&mut self, key: Key, flag: bool);
     fn text(&mut self, key: Key, text: &str);
 
-    fn number_unless_0(&mut self, key: Key, number: u64) {
-        if number != 0 {
+    fn optional_number(&mut self, key: Key, number: Option<u64>) {
+        if let Some(number) = number {
             self.number(key, number);
+        }
+    }
+
+    fn optional_text(&mut self, key: Key, text: Option<&str>) {
+        if let Some(text) = text {
+            self.text(key, text);
         }
     }
 
@@ -49,10 +55,10 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::SizeBytes, u64::from(size_bytes));
             out.number(Key::Crc, u64::from(crc));
             out.flag(Key::Persistent, persistent);
-            out.number_unless_0(Key::TtlMs, ttl_ms);
-            out.number_unless_0(Key::DelayMs, delay_ms);
+            out.optional_number(Key::TtlMs, (ttl_ms != 0).then_some(ttl_ms));
+            out.optional_number(Key::DelayMs, (delay_ms != 0).then_some(delay_ms));
             out.number(Key::Priority, u64::from(priority));
-            put_tx(out, tx);
+            out.optional_number(Key::Tx, tx);
         }
         Event::SentOk { message }
         | Event::SentUnknown { message }
@@ -80,25 +86,25 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::DeliveryCount, u64::from(delivery_count));
             out.flag(Key::Redelivered, redelivered);
             out.flag(Key::CrcOk, crc_ok);
-            put_tx(out, tx);
+            out.optional_number(Key::Tx, tx);
         }
         Event::Ack { message, consumer, confirmed, tx } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.flag_if(Key::Confirmed, confirmed);
-            put_tx(out, tx);
+            out.optional_number(Key::Tx, tx);
         }
         Event::Release { message, consumer, tx } | Event::Reject { message, consumer, tx } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
-            put_tx(out, tx);
+            out.optional_number(Key::Tx, tx);
         }
         Event::Modified { message, consumer, delivery_failed, undeliverable_here, tx } => {
             put_message(out, message);
             out.number(Key::Consumer, u64::from(consumer));
             out.flag_if(Key::DeliveryFailed, delivery_failed);
             out.flag_if(Key::UndeliverableHere, undeliverable_here);
-            put_tx(out, tx);
+            out.optional_number(Key::Tx, tx);
         }
         Event::Detach { consumer, orderly, confirmed } => {
             out.number(Key::Consumer, u64::from(consumer));
@@ -141,13 +147,13 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Operation, operation);
             out.text(Key::Queue, queue);
             out.flag_if(Key::Deletes, deletes);
-            put_messages(out, messages);
+            out.optional_number(Key::Messages, messages);
         }
         Event::Move { operation, queue, target, messages } => {
             out.number(Key::Operation, operation);
             out.text(Key::Queue, queue);
             out.text(Key::Target, target);
-            put_messages(out, messages);
+            out.optional_number(Key::Messages, messages);
         }
         Event::Browser { consumer, queue } => {
             out.number(Key::Consumer, u64::from(consumer));
@@ -167,8 +173,8 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
         Event::Clock { wall_ns } => out.number(Key::WallNs, wall_ns),
         Event::TxBegin { tx, xid, broker } => {
             out.number(Key::Tx, tx);
-            put_text(out, Key::Xid, xid);
-            put_text(out, Key::Broker, broker);
+            out.optional_text(Key::Xid, xid);
+            out.optional_text(Key::Broker, broker);
         }
         Event::CommitSent { tx } | Event::CommitOk { tx } | Event::CommitUnknown { tx } | Event::RollbackOk { tx } => {
             out.number(Key::Tx, tx)
@@ -178,8 +184,8 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.signed(Key::Code, code.map(i64::from));
         }
         Event::RecoverList { xids, broker } => {
-            put_text(out, Key::Xids, xids);
-            put_text(out, Key::Broker, broker);
+            out.optional_text(Key::Xids, xids);
+            out.optional_text(Key::Broker, broker);
         }
         Event::Policy { delivery_limit, client_limit, reasons } => {
             out.number(Key::DeliveryLimit, u64::from(delivery_limit));
@@ -217,24 +223,6 @@ fn put_change(out: &mut impl Encoder, change: BrokerChange) {
             out.text(Key::Change, "exit");
             out.signed(Key::Code, code.map(i64::from));
         }
-    }
-}
-
-fn put_messages(out: &mut impl Encoder, messages: Option<u64>) {
-    if let Some(messages) = messages {
-        out.number(Key::Messages, messages);
-    }
-}
-
-fn put_text(out: &mut impl Encoder, key: Key, text: Option<&str>) {
-    if let Some(text) = text {
-        out.text(key, text);
-    }
-}
-
-fn put_tx(out: &mut impl Encoder, tx: Option<u64>) {
-    if let Some(tx) = tx {
-        out.number(Key::Tx, tx);
     }
 }
 

@@ -68,7 +68,9 @@ impl Line {
     fn header(&mut self, header: &Header) {
         let begin = self.bytes.len();
         encode::header(self, header);
-        self.end(begin);
+        // Every field is written with a leading comma, so the first comma becomes the opening brace.
+        self.bytes[begin] = b'{';
+        self.bytes.extend_from_slice(b"}\n");
     }
 
     fn event(&mut self, at_ns: u64, event: &Event<'_>) {
@@ -78,13 +80,6 @@ impl Line {
         self.bytes.extend_from_slice(encode::kind(event).name().as_bytes());
         self.bytes.push(b'"');
         encode::fields(self, event);
-        self.bytes.extend_from_slice(b"}\n");
-    }
-
-    /// Closes the object that starts at `begin`. Every field is written with a leading comma, so the first comma
-    /// becomes the opening brace.
-    fn end(&mut self, begin: usize) {
-        self.bytes[begin] = b'{';
         self.bytes.extend_from_slice(b"}\n");
     }
 

@@ -12,9 +12,8 @@ use std::ops::Range;
 /// Maximum number of fields in an object. The largest event has 11.
 const FIELDS: usize = 24;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
-    #[default]
     None,
     Number {
         negative: bool,
@@ -26,7 +25,7 @@ pub(crate) enum Value {
     Flag(bool),
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Field {
     key: Name,
     value: Value,
@@ -37,12 +36,6 @@ enum Name {
     /// The start and end offset of the name in the line.
     At(u32, u32),
     Key(Key),
-}
-
-impl Default for Name {
-    fn default() -> Name {
-        Name::At(0, 0)
-    }
 }
 
 impl Name {
@@ -57,14 +50,13 @@ impl Name {
 /// The fields of the most recently scanned line. Their offsets refer to that line.
 #[derive(Debug, Default)]
 pub(crate) struct Fields {
-    fields: [Field; FIELDS],
-    count: usize,
+    fields: Vec<Field>,
 }
 
 impl Fields {
     /// Parses a line into fields, unescaping its strings in place.
     pub(crate) fn scan(&mut self, line: &mut [u8]) -> Result<(), String> {
-        self.count = 0;
+        self.fields.clear();
         let mut scanner = Scanner { line, at: 0 };
         scanner.expect(b'{')?;
         if scanner.peek() == Some(b'}') {
@@ -86,7 +78,7 @@ impl Fields {
 
     /// Removes all fields.
     pub(crate) fn clear(&mut self) {
-        self.count = 0;
+        self.fields.clear();
     }
 
     /// Adds a field that is already decoded.
@@ -95,9 +87,10 @@ impl Fields {
     }
 
     fn add(&mut self, field: Field) -> Result<(), String> {
-        let place = self.fields.get_mut(self.count).ok_or_else(|| format!("more than {FIELDS} fields"))?;
-        *place = field;
-        self.count += 1;
+        if self.fields.len() == FIELDS {
+            return Err(format!("more than {FIELDS} fields"));
+        }
+        self.fields.push(field);
         Ok(())
     }
 
@@ -298,13 +291,11 @@ struct FieldReader<'f, 'l> {
 
 impl<'f, 'l> FieldReader<'f, 'l> {
     fn new(fields: &'f Fields, line: &'l [u8]) -> FieldReader<'f, 'l> {
-        FieldReader { fields: &fields.fields[..fields.count], line, next: 0, taken: 0 }
+        FieldReader { fields: &fields.fields, line, next: 0, taken: 0 }
     }
 
     fn optional(&mut self, key: &str) -> Value {
-        let count = self.fields.len();
-        for step in 0..count {
-            let index = if self.next + step < count { self.next + step } else { self.next + step - count };
+        for index in (self.next..self.fields.len()).chain(0..self.next) {
             if self.fields[index].key.bytes(self.line) == key.as_bytes() {
                 self.taken |= 1 << index;
                 self.next = index + 1;
@@ -404,14 +395,8 @@ impl<'f, 'l> FieldReader<'f, 'l> {
 
     /// Fails if any field was not read, because an unknown field may change the meaning of the others.
     fn nothing_left(&self) -> Result<(), String> {
-        let left = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0);
-        match left {
-            None => Ok(()),
-            Some(index) => {
-                let name = self.fields[index].key.bytes(self.line);
-                Err(format!("unknown field `{}`", String::from_utf8_lossy(name)))
-            }
-        }
+        let Some(index) = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0) else { return Ok(()) };
+        Err(format!("unknown field `{}`", String::from_utf8_lossy(self.fields[index].key.bytes(self.line))))
     }
 }
 
@@ -524,10 +509,7 @@ impl Scanner<'_> {
             b'u' => self.unicode()?,
             _ => return Err(self.wanted("an escape")),
         };
-        let mut utf8 = [0; 4];
-        let utf8 = character.encode_utf8(&mut utf8).as_bytes();
-        self.line[to..to + utf8.len()].copy_from_slice(utf8);
-        Ok(to + utf8.len())
+        Ok(to + character.encode_utf8(&mut self.line[to..]).len())
     }
 
     fn unicode(&mut self) -> Result<char, String> {
@@ -540,11 +522,10 @@ impl Scanner<'_> {
         }
         self.at += 2;
         let low = self.hex4()?;
-        let code = 0x1_0000 + ((high - 0xd800) << 10) + low.wrapping_sub(0xdc00);
         if !(0xdc00..0xe000).contains(&low) {
             return Err(self.wanted("the second half of a surrogate pair"));
         }
-        char::from_u32(code).ok_or_else(|| self.wanted("a character"))
+        char::from_u32(0x1_0000 + ((high - 0xd800) << 10) + (low - 0xdc00)).ok_or_else(|| self.wanted("a character"))
     }
 
     fn hex4(&mut self) -> Result<u32, String> {

@@ -132,20 +132,17 @@ impl<R: BufRead> Source<R> {
 
     /// Advances to the next event. Returns false at the end of the file.
     pub fn advance(&mut self) -> Result<bool, HistoryError> {
-        if let Some(mut decoder) = self.decoder.take() {
+        let complete = if self.decoder.is_some() {
             self.number += 1;
-            let there = self.read_record();
-            let taken = match there {
-                Ok(true) => decoder.event(&mut self.line, &mut self.fields),
-                _ => Ok(()),
-            };
-            self.decoder = Some(decoder);
-            taken.map_err(|what| self.error(what))?;
-            if !there? {
-                return Ok(false);
-            }
-        } else if !self.read_line()? {
+            self.read_record()
+        } else {
+            self.read_line()
+        };
+        if !complete? {
             return Ok(false);
+        }
+        if let Some(decoder) = &mut self.decoder {
+            decoder.event(&mut self.line, &mut self.fields).map_err(|what| self.error(what))?;
         }
         self.at_ns = self.fields.at_ns(&self.line).map_err(|what| self.error(what))?;
         Ok(true)
