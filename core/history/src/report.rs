@@ -65,43 +65,31 @@ impl Invariant {
 
     /// `I1` to `I15`.
     pub fn code(self) -> &'static str {
-        match self {
-            Invariant::Lost => "I1",
-            Invariant::Phantom => "I2",
-            Invariant::Duplicate => "I3",
-            Invariant::SilentDuplicate => "I4",
-            Invariant::Order => "I5",
-            Invariant::Atomicity => "I6",
-            Invariant::Prepared => "I7",
-            Invariant::Place => "I8",
-            Invariant::Stuck => "I9",
-            Invariant::Counts => "I10",
-            Invariant::Bounds => "I11",
-            Invariant::Accounting => "I12",
-            Invariant::DeadLetter => "I13",
-            Invariant::Early => "I14",
-            Invariant::Subscription => "I15",
-        }
+        self.names().0
     }
 
     /// Returns a short name for reports.
     pub fn title(self) -> &'static str {
+        self.names().1
+    }
+
+    fn names(self) -> (&'static str, &'static str) {
         match self {
-            Invariant::Lost => "lost",
-            Invariant::Phantom => "phantom",
-            Invariant::Duplicate => "duplicate after a confirmed acknowledgement",
-            Invariant::SilentDuplicate => "silent duplicate",
-            Invariant::Order => "order",
-            Invariant::Atomicity => "atomicity",
-            Invariant::Prepared => "prepared",
-            Invariant::Place => "single place",
-            Invariant::Stuck => "stuck",
-            Invariant::Counts => "counts",
-            Invariant::Bounds => "bounds",
-            Invariant::Accounting => "accounting",
-            Invariant::DeadLetter => "healthy dead letter",
-            Invariant::Early => "early",
-            Invariant::Subscription => "missed subscription",
+            Invariant::Lost => ("I1", "lost"),
+            Invariant::Phantom => ("I2", "phantom"),
+            Invariant::Duplicate => ("I3", "duplicate after a confirmed acknowledgement"),
+            Invariant::SilentDuplicate => ("I4", "silent duplicate"),
+            Invariant::Order => ("I5", "order"),
+            Invariant::Atomicity => ("I6", "atomicity"),
+            Invariant::Prepared => ("I7", "prepared"),
+            Invariant::Place => ("I8", "single place"),
+            Invariant::Stuck => ("I9", "stuck"),
+            Invariant::Counts => ("I10", "counts"),
+            Invariant::Bounds => ("I11", "bounds"),
+            Invariant::Accounting => ("I12", "accounting"),
+            Invariant::DeadLetter => ("I13", "healthy dead letter"),
+            Invariant::Early => ("I14", "early"),
+            Invariant::Subscription => ("I15", "missed subscription"),
         }
     }
 }
