@@ -223,15 +223,12 @@ impl Messages {
 
     /// Records a send. If its sequence number is not above the producer's previous one, returns that one as the error.
     pub(crate) fn send(&mut self, id: u32, mut sent: Sent) -> Result<(), u64> {
-        let index = match self.producer(id) {
-            Some(index) => index,
-            None => {
-                let index = self.producers.len() as u32;
-                self.producers.push(Producer { id, sent: Vec::new() });
-                self.by_id.insert(id, index);
-                index
-            }
-        };
+        let index = self.producer(id).unwrap_or_else(|| {
+            let index = self.producers.len() as u32;
+            self.producers.push(Producer { id, sent: Vec::new() });
+            self.by_id.insert(id, index);
+            index
+        });
         if let Some(seen) = self.orphans.remove(&MessageId::new(id, sent.sequence)) {
             sent.seen = seen;
         }
@@ -258,13 +255,10 @@ impl Messages {
     }
 
     fn seen_mut(&mut self, message: MessageId) -> &mut Seen {
-        // Look the message up twice, because the borrow from returning the first result would cover the fallback below.
-        if self.sent_mut(message).is_some()
-            && let Some(index) = self.producer(message.producer)
+        if let Some(index) = self.producer(message.producer)
+            && let Some(position) = self.producers[index as usize].position(message.sequence)
         {
-            let producer = &mut self.producers[index as usize];
-            let position = producer.position(message.sequence).expect("it was there a moment ago");
-            return &mut producer.sent[position].seen;
+            return &mut self.producers[index as usize].sent[position].seen;
         }
         self.orphans.entry(message).or_insert(Seen::NOTHING)
     }
@@ -272,9 +266,7 @@ impl Messages {
     /// Records a delivery and returns its index.
     pub(crate) fn receive(&mut self, message: MessageId, mut receipt: Receipt) -> u32 {
         let index = self.receipts.len() as u32;
-        let seen = self.seen_mut(message);
-        receipt.next = seen.receipts;
-        seen.receipts = index;
+        receipt.next = std::mem::replace(&mut self.seen_mut(message).receipts, index);
         self.receipts.push(receipt);
         index
     }
@@ -316,21 +308,12 @@ impl Messages {
 
     /// Returns a message's deliveries with their indexes, newest first.
     pub(crate) fn chain(&self, seen: Seen) -> impl Iterator<Item = (u32, Receipt)> + '_ {
-        let mut next = seen.receipts;
-        std::iter::from_fn(move || {
-            let (index, receipt) = (next, *self.receipts.get(next as usize)?);
-            next = receipt.next;
-            Some((index, receipt))
-        })
+        let get = |index: u32| Some((index, *self.receipts.get(index as usize)?));
+        std::iter::successors(get(seen.receipts), move |(_, receipt)| get(receipt.next))
     }
 
     /// Returns a message's sightings in dead-letter and expiry queues, newest first.
     pub(crate) fn fates(&self, seen: Seen) -> impl Iterator<Item = Fate> + '_ {
-        let mut next = seen.fates;
-        std::iter::from_fn(move || {
-            let fate = *self.fates.get(next as usize)?;
-            next = fate.next;
-            Some(fate)
-        })
+        std::iter::successors(self.fates.get(seen.fates as usize), |fate| self.fates.get(fate.next as usize)).copied()
     }
 }

@@ -88,24 +88,17 @@ impl Queue {
     /// Ends the current period without deliveries, because an event at `now` ends or explains it. Records the period as
     /// a gap if it was long enough.
     ///
-    /// `alive` has the time of each file's last tick. `last_end` is when the broker last ended: links attached before
-    /// that died with its previous process.
-    pub(crate) fn interrupt(
-        &mut self,
-        now: u64,
-        stuck_ns: u64,
-        consumers: &Consumers,
-        alive: &[u64],
-        up: bool,
-        last_end: u64,
-    ) {
+    /// `alive` has the time of each file's last tick. Links attached before the broker last ended died with its
+    /// previous process.
+    pub(crate) fn interrupt(&mut self, now: u64, stuck_ns: u64, links: &Consumers, alive: &[u64], brokers: &Brokers) {
         let since = std::mem::replace(&mut self.since, now);
-        if !up || now.saturating_sub(since) < stuck_ns {
+        if !brokers.is_healthy(self.broker) || now.saturating_sub(since) < stuck_ns {
             return;
         }
+        let last_end = brokers.last_end(self.broker);
         let (mut to, mut with_credit) = (now, None);
         for &index in &self.attached {
-            let consumer = consumers.get(index);
+            let consumer = links.get(index);
             if consumer.attached_at < last_end {
                 continue;
             }
@@ -138,15 +131,12 @@ impl Queues {
         if self.all.get(self.last as usize).is_some_and(|queue| queue.name == name) {
             return self.last;
         }
-        self.last = match self.by_name.get(name) {
-            Some(index) => *index,
-            None => {
-                let index = self.all.len() as u32;
-                self.by_name.insert(name.to_owned(), index);
-                self.all.push(Queue { name: name.to_owned(), broker: Brokers::ALL, since: now, ..Queue::default() });
-                index
-            }
-        };
+        self.last = self.number(name).unwrap_or_else(|| {
+            let index = self.all.len() as u32;
+            self.by_name.insert(name.to_owned(), index);
+            self.all.push(Queue { name: name.to_owned(), broker: Brokers::ALL, since: now, ..Queue::default() });
+            index
+        });
         self.last
     }
 

@@ -127,15 +127,12 @@ impl Record {
                 "process {process} already has incarnation {before}; a later file must have a higher one, got {incarnation}"
             ));
         }
-        let earlier: Vec<usize> = (0..self.files.len())
-            .filter(|&other| {
-                let other = &self.files[other];
-                other.begun && other.process == process && other.incarnation < incarnation
-            })
-            .collect();
-        for other in earlier {
-            self.files[other].followed_at.get_or_insert(at);
-            self.close_links(other, at);
+        for index in 0..self.files.len() {
+            let other = &mut self.files[index];
+            if other.begun && other.process == process && other.incarnation < incarnation {
+                other.followed_at.get_or_insert(at);
+                self.close_links(index, at);
+            }
         }
         Ok(())
     }
@@ -218,10 +215,8 @@ impl Record {
                 receipt.crc_ok = crc_ok;
                 self.receive(message, receipt);
             }
-            Event::Ack { message, consumer, confirmed, tx } => {
-                if confirmed {
-                    return self.acknowledgement_confirmed(message, consumer, at, place);
-                }
+            Event::Ack { message, consumer, confirmed: true, .. } => self.confirm_ack(message, consumer, at, place)?,
+            Event::Ack { message, consumer, confirmed: false, tx } => {
                 self.totals.acknowledged += 1;
                 let Some(tx) = tx else {
                     return self.settled(message, consumer, End::Acknowledged, at, place).map(drop);
@@ -244,8 +239,11 @@ impl Record {
                     (false, false) => End::GivenBack,
                 };
                 self.returned(message, consumer, (end, tx), at, place)?;
-                if undeliverable_here {
-                    self.not_here(message, consumer);
+                if undeliverable_here
+                    && let Some(index) = self.consumers.find(consumer)
+                    && let Some(receipt) = self.messages.newest(message, index, |receipt| receipt.end != End::Open)
+                {
+                    receipt.not_here = true;
                 }
             }
             Event::Detach { consumer, confirmed: true, .. } => {
@@ -604,22 +602,7 @@ impl Record {
         Ok(())
     }
 
-    /// Marks the link's latest settled delivery of `message` as undeliverable-here.
-    fn not_here(&mut self, message: MessageId, consumer: u32) {
-        let index = self.consumers.find(consumer);
-        let receipt = index.and_then(|index| self.messages.newest(message, index, |receipt| receipt.end != End::Open));
-        if let Some(receipt) = receipt {
-            receipt.not_here = true;
-        }
-    }
-
-    fn acknowledgement_confirmed(
-        &mut self,
-        message: MessageId,
-        consumer: u32,
-        at: u64,
-        place: Place,
-    ) -> Result<(), String> {
+    fn confirm_ack(&mut self, message: MessageId, consumer: u32, at: u64, place: Place) -> Result<(), String> {
         if message == MessageId::NONE {
             return Ok(());
         }
@@ -642,10 +625,7 @@ impl Record {
     }
 
     fn interrupt(&mut self, queue: u32, now: u64) {
-        let queue = self.queues.get_mut(queue);
-        let up = self.brokers.is_healthy(queue.broker);
-        let last_end = self.brokers.last_end(queue.broker);
-        queue.interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, up, last_end);
+        self.queues.get_mut(queue).interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, &self.brokers);
     }
 
     /// Ends the current delivery gap of every queue of a broker.
