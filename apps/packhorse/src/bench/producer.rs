@@ -46,13 +46,15 @@ struct Link {
     free: Vec<u32>,
 }
 
-/// What does not change during a run.
-struct Plan<'a> {
+/// What all links of a run share.
+struct Run<'a> {
     bench: &'a Bench,
     shared: &'a Shared,
     span: Span,
     /// A message before its body.
     head: Vec<u8>,
+    side: Side,
+    diary: Diary,
 }
 
 /// The producers, attached, with credit, and not yet started.
@@ -106,10 +108,10 @@ impl Producers {
     }
 
     /// Sends until the span or the count says stop and every message has its outcome.
-    pub(super) fn run(self, bench: &Bench, shared: &Shared, span: Span, mut diary: Diary) -> Result<Side, End> {
+    pub(super) fn run(self, bench: &Bench, shared: &Shared, span: Span, diary: Diary) -> Result<Side, End> {
         let Producers { mut links, mut buffer } = self;
-        let plan = Plan { bench, shared, span, head: message_head(bench.size, Some(bench.durable)) };
-        let mut side = Side::new(plan.head.len() + bench.size);
+        let head = message_head(bench.size, Some(bench.durable));
+        let mut run = Run { bench, shared, span, side: Side::new(head.len() + bench.size), head, diary };
         let mut readable = vec![false; links.len()];
         let mut last = clock::now_ns();
         let mut ticked = last;
@@ -121,10 +123,10 @@ impl Producers {
             let mut wake = now + MAX_SLEEP_NS;
             let mut open = false;
             for one in &mut links {
-                wake = wake.min(one.pump(&plan, &mut side, &mut diary)?);
-                open |= !one.ended(&plan, now);
+                wake = wake.min(one.pump(&mut run)?);
+                open |= !one.ended(&run, now);
             }
-            diary.flush()?;
+            run.diary.flush()?;
             for one in &mut links {
                 one.wire.write()?;
             }
@@ -137,16 +139,16 @@ impl Producers {
                 let wait = wake.saturating_sub(clock::now_ns());
                 wire::wait(links.iter().map(|one| &one.wire), wait, &mut readable)?;
             }
-            let before = side.done;
+            let before = run.side.done;
             for (one, readable) in links.iter_mut().zip(&readable) {
                 if alone || *readable {
-                    one.read(&plan, alone, &mut buffer, &mut side, &mut diary)?;
+                    one.read(&mut run, alone, &mut buffer)?;
                 }
             }
             let now = clock::now_ns();
-            if side.done > before {
+            if run.side.done > before {
                 last = now;
-                shared.confirmed.store(side.done, Ordering::Relaxed);
+                shared.confirmed.store(run.side.done, Ordering::Relaxed);
             }
             if links.iter().any(|one| one.in_flight() > 0) && now.saturating_sub(last) > PATIENCE_NS {
                 return Err(End::Refused(format!(
@@ -165,8 +167,8 @@ impl Producers {
         for one in links {
             one.wire.close(&mut buffer)?;
         }
-        diary.end()?;
-        Ok(side)
+        run.diary.end()?;
+        Ok(run.side)
     }
 }
 
@@ -176,24 +178,24 @@ impl Link {
     }
 
     /// Whether nothing is left to send or to wait for.
-    fn ended(&self, plan: &Plan<'_>, now: u64) -> bool {
-        self.sent_all(plan, now) && self.partial.is_empty() && self.in_flight() == 0
+    fn ended(&self, run: &Run<'_>, now: u64) -> bool {
+        self.sent_all(run, now) && self.partial.is_empty() && self.in_flight() == 0
     }
 
     /// Whether no further message begins. What is due before the end is sent, however late: left out, the worst latencies
     /// would be missing.
-    fn sent_all(&self, plan: &Plan<'_>, now: u64) -> bool {
-        let next_ns = self.due_ns(plan).unwrap_or(now);
-        self.next >= self.quota || next_ns >= plan.span.stop_ns
+    fn sent_all(&self, run: &Run<'_>, now: u64) -> bool {
+        let next_ns = self.due_ns(run).unwrap_or(now);
+        self.next >= self.quota || next_ns >= run.span.stop_ns
     }
 
     /// When the next message is due, on a schedule.
-    fn due_ns(&self, plan: &Plan<'_>) -> Option<u64> {
-        plan.bench.due_ns(plan.span.start_ns, self.number, self.next)
+    fn due_ns(&self, run: &Run<'_>) -> Option<u64> {
+        run.bench.due_ns(run.span.start_ns, self.number, self.next)
     }
 
     /// Sends what may be sent. Answers when the next message is due, if time is all that it waits for.
-    fn pump(&mut self, plan: &Plan<'_>, side: &mut Side, diary: &mut Diary) -> Result<u64, End> {
+    fn pump(&mut self, run: &mut Run<'_>) -> Result<u64, End> {
         loop {
             let client = &mut self.wire.client;
             if !self.partial.is_empty() {
@@ -207,19 +209,19 @@ impl Link {
                 self.partial_at = 0;
             }
             let now = clock::now_ns();
-            if self.sent_all(plan, now) {
+            if self.sent_all(run, now) {
                 return Ok(u64::MAX);
             }
-            if now < plan.span.start_ns {
-                return Ok(plan.span.start_ns);
+            if now < run.span.start_ns {
+                return Ok(run.span.start_ns);
             }
             let Some(&slot) = self.free.last() else { return Ok(u64::MAX) };
-            let due = self.due_ns(plan);
+            let due = self.due_ns(run);
             if let Some(due) = due {
                 if due > now {
                     return Ok(due);
                 }
-                side.late(now - due);
+                run.side.late(now - due);
             }
             let client = &mut self.wire.client;
             if !client.sendable(self.link) || client.output_len() > OUTPUT_BYTES {
@@ -228,7 +230,7 @@ impl Link {
             let message = MessageId::new(self.number, self.next);
             let (body, crc) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
             let (queue, size_bytes, persistent) =
-                (&plan.bench.queue[self.queue], plan.bench.size as u32, plan.bench.durable);
+                (&run.bench.queue[self.queue], run.bench.size as u32, run.bench.durable);
             let send = Record::Send {
                 message,
                 queue,
@@ -240,33 +242,26 @@ impl Link {
                 priority: 4,
                 tx: None,
             };
-            diary.put(now, &send)?;
+            run.diary.put(now, &send)?;
             let token = u64::from(slot);
-            if client.fits(self.link, plan.head.len() + body.len()) {
-                let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
+            if client.fits(self.link, run.head.len() + body.len()) {
+                let pieces = [Piece::Copy(&run.head), Piece::Copy(body)];
                 client.send(self.link, token, false, &pieces)?;
             } else {
                 client.begin_message(self.link, token, false)?;
-                self.partial.extend_from_slice(&plan.head);
+                self.partial.extend_from_slice(&run.head);
                 self.partial.extend_from_slice(body);
             }
             self.free.pop();
             self.slots[slot as usize] = Slot { sequence: self.next, at_ns: due.unwrap_or(now) };
             self.next += 1;
-            side.begun(now);
-            plan.shared.sent.fetch_add(1, Ordering::Relaxed);
+            run.side.begun(now);
+            run.shared.sent.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Takes in confirms.
-    fn read(
-        &mut self,
-        plan: &Plan<'_>,
-        wait: bool,
-        buffer: &mut [u8],
-        side: &mut Side,
-        diary: &mut Diary,
-    ) -> Result<(), End> {
+    fn read(&mut self, run: &mut Run<'_>, wait: bool, buffer: &mut [u8]) -> Result<(), End> {
         let Link { wire, slots, free, number, .. } = self;
         wire.read(buffer, wait, |client: &mut Client, event, now| {
             let Event::Outcomes { state } = event else { return Ok(()) };
@@ -279,14 +274,14 @@ impl Link {
                 free.push(outcome.token as u32);
                 if outcome.state != Decision::Accepted {
                     let why = refusal(outcome.state, state.as_ref());
-                    diary.put(now, &Record::SentRejected { message, reason: &why })?;
-                    side.findings.record(format_args!("message {message} was not accepted: {why}")).refused += 1;
+                    run.diary.put(now, &Record::SentRejected { message, reason: &why })?;
+                    run.side.findings.record(format_args!("message {message} was not accepted: {why}")).refused += 1;
                     continue;
                 }
-                diary.put(now, &Record::SentOk { message })?;
+                run.diary.put(now, &Record::SentOk { message })?;
                 // Of a schedule, what was due in the span counts, however late it came.
-                let counts = plan.span.counts(if plan.bench.rate.is_some() { slot.at_ns } else { now });
-                side.happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
+                let counts = run.span.counts(if run.bench.rate.is_some() { slot.at_ns } else { now });
+                run.side.happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
             }
             Ok(())
         })?;

@@ -158,11 +158,6 @@ impl Worker {
         self.phase == Phase::Over && self.open == 0
     }
 
-    /// The pair whose messages it moves.
-    fn pair(&self) -> u32 {
-        self.number / 2
-    }
-
     // ---- out ----
 
     /// Fills the queue that it sends to. True: all is sent, and confirmed.
@@ -183,7 +178,8 @@ impl Worker {
 
     /// Sends a message, in the present transaction if there is one.
     fn send(&mut self, client: &mut Client, plan: &Plan<'_>, sequence: u64, token: u64) -> Result<(), End> {
-        let message = MessageId::new(self.pair(), sequence);
+        // The two workers of a pair count as one producer.
+        let message = MessageId::new(self.number / 2, sequence);
         let (body, _) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
         let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
         if self.phase == Phase::Working && plan.mode != Mode::Alone {
