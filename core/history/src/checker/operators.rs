@@ -51,40 +51,22 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Records the request for an operation. Fails if its number is already in use.
-    pub(crate) fn begin(
-        &mut self,
-        id: u64,
-        what: OperationKind,
-        queue: u32,
-        at: u64,
-        place: Place,
-    ) -> Result<(), String> {
-        if self.all.iter().any(|operation| operation.id == id) {
-            return Err(format!("operation {id} begins again; operation numbers must be unique"));
-        }
-        self.all.push(Operation { id, what, queue, at, place, until: u64::MAX, messages: None });
-        Ok(())
-    }
-
-    /// Records the reply to an operation. Fails if there is no matching request, or if it was already answered.
-    pub(crate) fn answer(
-        &mut self,
-        id: u64,
-        what: OperationKind,
-        queue: u32,
-        at: u64,
-        messages: u64,
-    ) -> Result<(), String> {
-        let same = |operation: &&mut Operation| (operation.id, operation.what, operation.queue) == (id, what, queue);
-        match self.all.iter_mut().find(same) {
-            Some(operation) if operation.messages.is_none() => {
-                (operation.until, operation.messages) = (at, Some(messages));
-                Ok(())
+    /// Records a request or, if `event` has a message count, its reply. Fails if a request reuses a number, or if a
+    /// reply has no matching unanswered request.
+    pub(crate) fn record(&mut self, event: Operation) -> Result<(), String> {
+        let Operation { id, what, queue, at, messages, .. } = event;
+        match (self.all.iter_mut().find(|known| known.id == id), messages) {
+            (None, None) => self.all.push(event),
+            (Some(_), None) => return Err(format!("operation {id} begins again; operation numbers must be unique")),
+            (Some(known), Some(_)) if (known.what, known.queue) == (what, queue) => {
+                if known.messages.is_some() {
+                    return Err(format!("a second answer to operation {id}"));
+                }
+                (known.until, known.messages) = (at, messages);
             }
-            Some(_) => Err(format!("a second answer to operation {id}")),
-            None => Err(format!("an answer to operation {id}, which has no matching request")),
+            (_, Some(_)) => return Err(format!("an answer to operation {id}, which has no matching request")),
         }
+        Ok(())
     }
 
     /// Runs after all files are read. An unanswered operation can take effect until its broker ends.
@@ -101,8 +83,9 @@ impl Operations {
     pub(crate) fn reach(&self, sent: &Sent, slack: u64, into: &mut Vec<Reached>) {
         into.clear();
         into.push(Reached { queue: sent.queue, at: sent.at });
-        loop {
-            let mut changed = false;
+        let mut changed = true;
+        while changed {
+            changed = false;
             for operation in &self.all {
                 let OperationKind::Move(target) = operation.what else { continue };
                 let from = into.iter().find(|reached| reached.queue == operation.queue).map(|reached| reached.at);
@@ -116,9 +99,6 @@ impl Operations {
                         changed = true;
                     }
                 }
-            }
-            if !changed {
-                return;
             }
         }
     }

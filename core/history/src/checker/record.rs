@@ -10,7 +10,7 @@ use super::consumers::{Consumers, Detached};
 use super::dead_letters::Policy;
 use super::early::ClockFaults;
 use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent};
-use super::operators::{OperationKind, Operations};
+use super::operators::{Operation, OperationKind, Operations};
 use super::queues::{Queues, Reading, Unread};
 use super::subscriptions::Subscriptions;
 use super::transactions::{RequestKind, Transactions};
@@ -348,14 +348,19 @@ impl Record {
                 let (survey, queue) = (self.surveys.len() as u32 - 1, self.queues.index(queue, at));
                 self.found.push(Found { message, survey, place, queue });
             }
-            Event::Purge { operation, queue, deletes, messages } => {
+            Event::Purge { operation: id, queue, deletes, messages } => {
                 let what = if deletes { OperationKind::Delete } else { OperationKind::Purge };
-                self.operation(operation, what, queue, messages, at, place)?;
+                let queue = self.queues.index(queue, at);
+                self.interrupt(queue, at);
+                self.operations.record(Operation { id, what, queue, at, place, until: u64::MAX, messages })?;
             }
-            Event::Move { operation, queue, target, messages } => {
+            Event::Move { operation: id, queue, target, messages } => {
                 let target = self.queues.index(target, at);
                 self.interrupt(target, at);
-                self.operation(operation, OperationKind::Move(target), queue, messages, at, place)?;
+                let what = OperationKind::Move(target);
+                let queue = self.queues.index(queue, at);
+                self.interrupt(queue, at);
+                self.operations.record(Operation { id, what, queue, at, place, until: u64::MAX, messages })?;
             }
             Event::Browser { consumer, queue } => {
                 let queue = self.queues.index(queue, at);
@@ -415,23 +420,6 @@ impl Record {
         self.operations.finish(&self.brokers, &self.queues);
         self.transactions.finish(&mut self.messages, &mut self.totals, self.options.slack_ns);
         self.found.sort_by_key(|found| (found.message, found.survey, found.place));
-    }
-
-    fn operation(
-        &mut self,
-        id: u64,
-        what: OperationKind,
-        queue: &str,
-        messages: Option<u64>,
-        at: u64,
-        place: Place,
-    ) -> Result<(), String> {
-        let queue = self.queues.index(queue, at);
-        self.interrupt(queue, at);
-        match messages {
-            None => self.operations.begin(id, what, queue, at, place),
-            Some(messages) => self.operations.answer(id, what, queue, at, messages),
-        }
     }
 
     /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not yet sent. A client
