@@ -63,12 +63,13 @@ impl Ledger {
     /// Adds one message to the ranges of every reading that it may affect.
     pub(super) fn add(&mut self, record: &Record, case: &Case<'_>) {
         for reached in case.reach {
+            let is_home = reached.queue == case.sent.queue;
             for expected in &mut self.expectations[reached.queue as usize] {
                 let known = Known { record, case, at: expected.reading.at };
                 // A move reports only how many messages it moved, so this message may be in any queue that it can have
                 // reached.
                 let moved = case.reach.iter().any(|other| other.queue != case.sent.queue && other.at <= known.at);
-                let here = |certainty| match (certainty, moved, reached.queue == case.sent.queue) {
+                let here = |certainty| match (certainty, moved, is_home) {
                     (Certainty::No, ..) | (_, false, false) => Certainty::No,
                     (_, true, _) => Certainty::Maybe,
                     (certainty, false, true) => certainty,
@@ -78,11 +79,7 @@ impl Ledger {
                     present => present,
                 };
                 expected.depth.add(here(present));
-                expected.enqueued.add(if reached.queue == case.sent.queue {
-                    known.stored()
-                } else {
-                    here(known.stored())
-                });
+                expected.enqueued.add(if is_home { known.stored() } else { here(known.stored()) });
                 expected.acknowledged.add(here(known.acknowledged()));
                 expected.dead_lettered.add(here(known.dead_lettered()));
             }

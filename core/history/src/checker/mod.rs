@@ -121,10 +121,7 @@ pub fn check_network<R: BufRead>(
         }
         // Events of one file keep their order, even if their timestamps go backwards.
         let mut now = at;
-        loop {
-            if !source.advance()? {
-                break;
-            }
+        while source.advance()? {
             now = now.max(source.at_ns());
             if merge.peek().is_some_and(|Reverse((next, ..))| *next < now) {
                 merge.push(Reverse((now, index, false)));

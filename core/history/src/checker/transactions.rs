@@ -105,16 +105,9 @@ impl Request {
 /// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome, that refers to the
 /// remaining parts.
 fn may_have_acted(code: i32) -> bool {
-    let had_no_effect = matches!(
-        code,
-        code::RETRY
-            | code::HEURISTIC_ROLLED_BACK
-            | code::HEURISTIC_COMMITTED
-            | code::NOT_THERE
-            | code::INVALID
-            | code::PROTOCOL
-    );
-    !had_no_effect
+    let was_decided = matches!(code, code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED);
+    let was_refused = matches!(code, code::RETRY | code::NOT_THERE | code::INVALID | code::PROTOCOL);
+    !was_decided && !was_refused
 }
 
 /// A transaction's outcome, as far as the clients know.
@@ -213,8 +206,7 @@ impl Transaction {
 
     /// Derives a branch's state from its requests and replies. A local transaction's state is already set.
     fn conclude(&mut self) {
-        for index in 0..self.asked.len() {
-            let asked = self.asked[index];
+        for asked in &self.asked {
             let first = |slot: &mut Option<Moment>, moment: Moment| {
                 if slot.is_none_or(|(at, _)| moment.0 < at) {
                     *slot = Some(moment);
@@ -288,25 +280,19 @@ impl Transactions {
     /// Returns the index of the transaction with this number, and adds the transaction if it is new. Another process's
     /// work in it may be read before its `tx_begin`.
     pub(crate) fn index(&mut self, id: u64) -> u32 {
-        if let Some(index) = self.by_id.get(&id) {
-            return *index;
-        }
-        let index = self.all.len() as u32;
-        self.all.push(Transaction::new(Some(id), None));
-        self.by_id.insert(id, index);
-        index
+        *self.by_id.entry(id).or_insert_with(|| {
+            self.all.push(Transaction::new(Some(id), None));
+            self.all.len() as u32 - 1
+        })
     }
 
     fn branch(&mut self, xid: &str) -> &mut Transaction {
-        let index = match self.by_xid.get(xid) {
-            Some(index) => *index,
-            None => {
-                let index = self.all.len() as u32;
-                self.all.push(Transaction::new(None, Some(xid)));
-                self.by_xid.insert(xid.into(), index);
-                index
-            }
-        };
+        let index = self.by_xid.get(xid).copied().unwrap_or_else(|| {
+            let index = self.all.len() as u32;
+            self.all.push(Transaction::new(None, Some(xid)));
+            self.by_xid.insert(xid.into(), index);
+            index
+        });
         &mut self.all[index as usize]
     }
 
