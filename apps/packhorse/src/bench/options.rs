@@ -208,17 +208,9 @@ impl Bench {
 
     /// When this run does what, if it begins at `start_ns`.
     pub(super) fn span(&self, start_ns: u64) -> Span {
-        match self.count {
-            Some(_) => {
-                let from_ns = start_ns + clock::ns(self.warmup.unwrap_or(0.0));
-                Span { start_ns, from_ns, to_ns: u64::MAX, stop_ns: u64::MAX }
-            }
-            None => {
-                let from_ns = start_ns + clock::ns(self.warmup.unwrap_or(2.0));
-                let to_ns = from_ns + clock::ns(self.time.unwrap_or(10.0));
-                Span { start_ns, from_ns, to_ns, stop_ns: to_ns + clock::ns(self.cooldown) }
-            }
-        }
+        let from_ns = start_ns + clock::ns(self.warmup.unwrap_or(if self.count.is_some() { 0.0 } else { 2.0 }));
+        let to_ns = if self.count.is_some() { u64::MAX } else { from_ns + clock::ns(self.time.unwrap_or(10.0)) };
+        Span { start_ns, from_ns, to_ns, stop_ns: to_ns.saturating_add(clock::ns(self.cooldown)) }
     }
 
     /// Which queue the producer or consumer of this number uses.
