@@ -41,7 +41,6 @@ impl Producers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     const KEY: Key = (QueueId(1), ProducerId([1; 16]));
 
@@ -53,11 +52,8 @@ mod tests {
             producers.record(KEY, floor, stored, at_ms, &remember);
             producers.entries.get(&KEY).cloned().unwrap()
         };
-        let session = |floor, runs: &[(u64, u64)], used_ms| Session {
-            floor,
-            runs: runs.iter().copied().collect::<BTreeMap<u64, u64>>(),
-            used_ms,
-        };
+        let session =
+            |floor, runs: &[(u64, u64)], used_ms| Session { floor, runs: runs.iter().copied().collect(), used_ms };
         assert_eq!(now(3, None, 5), session(3, &[], 5));
         [3, 4, 5, 8, 2].into_iter().for_each(|n| drop(now(1, Some(n), 6)));
         assert_eq!(now(0, Some(4), 4), session(3, &[(3, 5), (8, 8)], 6));

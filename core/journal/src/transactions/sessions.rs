@@ -87,11 +87,11 @@ mod tests {
         }
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!(session.floor, 7, "the first that was ever seen, although 3 is recorded too");
-        assert_eq!(session.runs, SortedMap::from([(3, 3), (7, 9), (20, 20)]));
+        assert_eq!(session.runs, SortedMap::from_iter([(3, 3), (7, 9), (20, 20)]));
         sessions.commit(id(1), 30, 6, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (7, 6));
-        assert_eq!(session.runs, SortedMap::from([(7, 9), (20, 20), (30, 30)]));
+        assert_eq!(session.runs, SortedMap::from_iter([(7, 9), (20, 20), (30, 30)]));
         sessions.commit(id(1), u64::MAX, 1, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (10, 6));

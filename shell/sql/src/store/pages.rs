@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(delete(&mut pages, 9), None);
         assert!(pages.finish_round(summaries.collect()));
         assert_eq!(delete(&mut pages, 10), Some((2, vec![(1, 10)])));
-        assert_eq!(pages.stored, [(1, 20)].into());
+        assert_eq!(pages.stored, SortedSet::from_iter([(1, 20)]));
         assert_eq!(pages.begin_round(Instant::now() + LONG_REST), [(1, 0), (1, 10)]);
     }
 }

@@ -4,7 +4,6 @@ use super::pages::PageFile;
 use crate::bytes_io::crc;
 use crate::index::{Cursor, Entry, Index, Pinned, Place};
 use crate::page::{Encoder, Extent};
-use std::collections::BTreeSet;
 
 /// Copies go to the first segment, at an offset that has the original segment above this bit.
 const SEGMENT_SHIFT: u32 = 24;
@@ -24,7 +23,7 @@ pub(super) fn with_original_places(mut entries: Vec<Entry>) -> Vec<Entry> {
 pub(super) fn empty_segment(index: &mut Index, file: &mut PageFile, segment: u32, looks: usize) -> u64 {
     let (before, mut cursor) = (index.live_in(segment), Cursor::default());
     while !cursor.is_done() {
-        for pinned in index.find_pinned(&mut cursor, &BTreeSet::from([segment]), looks) {
+        for pinned in index.find_pinned(&mut cursor, &[segment].into_iter().collect(), looks) {
             match pinned {
                 Pinned::Body(reference) => index.move_body(&reference, copy_of(reference.entry.place)),
                 Pinned::Page { queue, key, .. } => {
