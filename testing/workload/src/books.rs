@@ -1,6 +1,7 @@
-//! The histories of all who take part, in memory, and the numbers of links: what `core/history` judges at the end.
+//! In-memory histories of all participants, which `core/history` checks after the run, and the allocation of link
+//! numbers.
 //!
-//! Each event gets a time of its own, later than all before it, so that the order in the world is the order in the history.
+//! Timestamps strictly increase, so the history has the events in the order in which they happened.
 
 use crate::contents::Contents;
 use crate::topics::Topics;
@@ -12,7 +13,7 @@ pub const RUN: u64 = 0x5eed;
 /// A queue whose name begins with this spans all brokers.
 pub const SHARED_PREFIX: &str = "net.";
 
-/// One line of a history for each participant.
+/// One history per participant, with the checkers and counters that the participants share.
 #[derive(Default)]
 pub struct Books {
     files: Vec<(String, BinaryWriter<Vec<u8>>)>,
@@ -22,26 +23,26 @@ pub struct Books {
     txs: u64,
     /// The queues that span all brokers.
     pub shared: Vec<(String, Spread)>,
-    /// What messages have to carry.
+    /// The checker of message annotations and delivery counts.
     pub contents: Contents,
-    /// What the subscriptions are owed.
+    /// The subscriptions and the messages that they must receive.
     pub topics: Topics,
-    /// Events in all.
+    /// Total events recorded.
     pub events: u64,
     /// Messages sent.
     pub sent: u64,
-    /// Confirmed.
+    /// Sends confirmed.
     pub confirmed: u64,
     /// Deliveries seen.
     pub received: u64,
-    /// Acknowledgements told to a broker.
+    /// Acknowledgements sent to a broker.
     pub acknowledged: u64,
     /// Dead letters seen.
     pub dead_letters: u64,
 }
 
 impl Books {
-    /// Returns the books of one of several processes. Its links and transactions get the numbers after `first`.
+    /// Returns the histories for one of several processes. Its link and transaction numbers start after `first`.
     pub fn numbered_from(first: u32) -> Books {
         Books { links: first, txs: first.into(), ..Books::default() }
     }
@@ -71,19 +72,19 @@ impl Books {
         self.now_us = now_us;
     }
 
-    /// A number for a link that nobody had before.
+    /// Allocates a unique link number.
     pub fn link(&mut self) -> u32 {
         self.links += 1;
         self.links
     }
 
-    /// A number for a transaction that nobody had before.
+    /// Allocates a unique transaction number.
     pub fn tx(&mut self) -> u64 {
         self.txs += 1;
         self.txs
     }
 
-    /// A time for one event.
+    /// Returns a timestamp in nanoseconds that is later than all previous ones.
     pub fn stamp(&mut self) -> u64 {
         self.last_ns = (self.last_ns + 1).max(self.now_us * 1000);
         self.last_ns
@@ -95,7 +96,7 @@ impl Books {
         self.put_at(at, who, event);
     }
 
-    /// Adds an event with the time of a stamp.
+    /// Adds an event with a timestamp from [`Books::stamp`].
     pub fn put_at(&mut self, at_ns: u64, who: usize, event: &Event<'_>) {
         self.events += 1;
         match event {
@@ -116,12 +117,12 @@ impl Books {
     }
 }
 
-/// What the history calls a broker's queue.
+/// Returns the name of a broker's queue in the history.
 pub fn queue_name(host: usize, queue: &str) -> String {
     if queue.starts_with(SHARED_PREFIX) { queue.to_owned() } else { format!("{}/{queue}", host_name(host)) }
 }
 
-/// What the history calls a broker.
+/// Returns the name of a broker in the history.
 pub fn host_name(host: usize) -> String {
     format!("n{host}")
 }

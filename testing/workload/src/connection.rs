@@ -41,7 +41,7 @@ impl Protocol {
         Protocol::Stomp,
     ];
 
-    /// Those for XA. A `failover:` client replays a branch without its acknowledgements, so it is not among them.
+    /// The protocols for XA. A `failover:` client is excluded because it replays a branch without its acknowledgements.
     pub const XA: &[Protocol] = &[Protocol::Amqp, Protocol::OpenWire { failover: false }];
 
     /// Returns the name for reports and command lines.
@@ -69,7 +69,7 @@ impl std::str::FromStr for Protocol {
     }
 }
 
-/// What the broker, or the client's library, reports. An `error` of `None` means that the client asked for the end.
+/// An event from the broker or the client library. An `error` of `None` means that the client requested the close.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the variants explain their fields")]
 pub enum Event {
@@ -123,9 +123,9 @@ impl Event {
 pub struct Delivery {
     /// The link that it came on.
     pub link: u64,
-    /// Ascends on each link.
+    /// The delivery number, which increases on each link.
     pub number: u32,
-    /// It needs no settlement.
+    /// The delivery needs no settlement.
     pub settled: bool,
     /// Earlier deliveries, according to the broker.
     pub count: u32,
@@ -150,7 +150,7 @@ impl Delivery {
     }
 }
 
-/// What a consuming link asks for.
+/// The options of a consuming link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Receiver<'a> {
     /// The name of a queue, or `topic://` and the name of a topic.
@@ -169,7 +169,7 @@ pub struct Receiver<'a> {
     pub selector: Option<&'a str>,
     /// Consumers with a higher value are served first.
     pub priority: u8,
-    /// It asks for all messages of the queue.
+    /// The link asks to be the queue's exclusive consumer.
     pub exclusive: bool,
     /// The name of a durable subscription.
     pub subscription: Option<&'a str>,
@@ -243,7 +243,7 @@ pub trait Connection: Send {
         None
     }
 
-    /// Gives access to what only AMQP has.
+    /// Returns the AMQP connection, or `None` for another protocol.
     fn amqp(&mut self) -> Option<&mut Amqp> {
         None
     }

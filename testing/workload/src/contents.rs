@@ -1,45 +1,45 @@
-//! What messages have to carry beside their bodies, as far as clients know: what was added when they were given back, how often they were
-//! given back as failed, why they are dead letters. The checker's history does not tell this, so it is judged here, as I10: it belongs to
-//! what survives a restart with a message's counts.
+//! Checks message metadata against what the clients know: annotations added by modified outcomes, failed delivery
+//! attempts, and dead-letter reasons. The history lacks this data, so it is checked here. Violations count as I10,
+//! because the metadata must survive a restart along with a message's counts.
 //!
-//! Only what the broker has answered counts, and only for deliveries on links that were attached after the answer: others may have been on
-//! their way before.
+//! Only settlements that the broker has confirmed count, and only for deliveries on links attached after the
+//! confirmation. Other deliveries may already have been in flight.
 
 use packhorse_client_core::{Limits, MessageView};
 use packhorse_history::MessageId;
 use std::collections::BTreeMap;
 
-/// What begins the names of annotations that consumers add.
+/// The name prefix of the annotations that consumers add.
 const ADDED: &str = "x-opt-sim-";
 
-/// What a return said.
+/// The changes that a consumer requested when it returned a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Said {
-    /// It counts as an attempt.
+    /// The delivery counts as a failed attempt.
     pub(crate) failed: bool,
-    /// The number of the annotation that it added.
+    /// The number of the added annotation.
     pub(crate) added: Option<u32>,
 }
 
-/// What is known of one message; times are those of answers, ns.
+/// The expected metadata of one message. Times are those of the broker's confirmations, in nanoseconds.
 #[derive(Debug, Default)]
 struct Known {
     added: Vec<(u64, u32)>,
-    /// Attempts that ended as failed, and in which queue.
+    /// The time and queue of each failed attempt.
     failed: Vec<(u64, String)>,
-    /// Somebody rejected it.
+    /// A consumer's rejection may have taken effect.
     rejected: bool,
     has_ttl: bool,
-    /// When that was final, and in which queue.
+    /// The time and queue of a committed rejection.
     gone: Option<(u64, String)>,
 }
 
-/// See the module.
+/// Checks the annotations, failed attempts and dead-letter reasons of delivered messages.
 #[derive(Debug, Default)]
 pub struct Contents {
     known: BTreeMap<MessageId, Known>,
     numbers: u32,
-    /// Attempts that a message gets; 0: as many as it takes.
+    /// The maximum delivery attempts per message, or 0 for no limit.
     pub limit: u32,
     /// Without this, no message may be dead-lettered as `broker-crash`.
     pub kills_are_crashes: bool,
@@ -49,46 +49,46 @@ pub struct Contents {
     pub wrong: Vec<String>,
 }
 
-/// A delivery to be looked at.
+/// A delivery to check.
 pub(crate) struct Delivery<'a> {
     pub(crate) message: MessageId,
-    /// All of it, as it came.
+    /// The complete encoded message.
     pub(crate) bytes: &'a [u8],
-    /// The queue's full name, and whether it is one of dead letters.
+    /// The queue's name in the history. `dead` is set for a dead-letter queue.
     pub(crate) queue: &'a str,
     pub(crate) dead: bool,
-    /// When its link was attached, ns.
+    /// When the link was attached, in nanoseconds.
     pub(crate) attached_ns: u64,
 }
 
 impl Contents {
-    /// A number for an annotation.
+    /// Allocates a unique annotation number.
     pub(crate) fn number(&mut self) -> u32 {
         self.numbers += 1;
         self.numbers
     }
 
-    /// The name of that annotation.
+    /// Returns the name of the annotation with this number.
     pub(crate) fn name(number: u32) -> String {
         format!("{ADDED}{number}")
     }
 
-    /// It is sent with a time to live.
+    /// Notes that a message is sent with a time to live.
     pub(crate) fn may_expire(&mut self, message: MessageId) {
         self.known.entry(message).or_default().has_ttl = true;
     }
 
-    /// Somebody rejects it.
+    /// Notes that a rejection of the message may take effect.
     pub(crate) fn rejects(&mut self, message: MessageId) {
         self.known.entry(message).or_default().rejected = true;
     }
 
-    /// The broker has answered that it is rejected in this queue.
+    /// Notes that the broker has confirmed a rejection in this queue.
     pub(crate) fn rejected_for_good(&mut self, at_ns: u64, message: MessageId, queue: &str) {
         self.known.entry(message).or_default().gone = Some((at_ns, queue.to_owned()));
     }
 
-    /// The broker has answered a return.
+    /// Notes that the broker has confirmed the return of a message.
     pub(crate) fn returned(&mut self, at_ns: u64, message: MessageId, said: Said, queue: &str) {
         if said == Said::default() {
             return;
@@ -100,7 +100,7 @@ impl Contents {
         }
     }
 
-    /// A message came.
+    /// Checks a delivery, and adds any violations to `wrong`.
     pub(crate) fn look(&mut self, delivery: &Delivery<'_>) {
         let &Delivery { message, bytes, queue, dead, attached_ns } = delivery;
         let none = Known::default();
@@ -122,14 +122,15 @@ impl Contents {
         if !dead && self.limit > 0 && here >= u64::from(self.limit) {
             wrong.push(format!("it was given back as failed {here} times, and gets {} attempts", self.limit));
         }
-        // An operator may have moved it back from the dead letters, and then it says so.
+        // An operator may have moved the message back from the dead-letter queue, in which case it has a reason
+        // annotation.
         let again = known.gone.as_ref().is_some_and(|(at, of)| *at < attached_ns && of == queue);
         if again && !dead && told("x-opt-packhorse-reason").is_none() {
             wrong.push("it was rejected in a transaction that was committed, and is there still".to_owned());
         }
         if dead {
             let reason = told("x-opt-packhorse-reason").and_then(|value| value.as_str()).unwrap_or("none");
-            // The delivery that ended here counts; that of a return that failed has been answered before.
+            // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failed`.
             let (least, may) = match reason {
                 "rejected" => (failed + 1, known.rejected),
                 "delivery-limit" => (failed.max(1), self.limit > 0),

@@ -1,7 +1,7 @@
 //! The clients that the simulator and the real-process harness run against a broker.
 //!
-//! A client is a state machine without I/O or a clock. Its host passes it bytes and the time, sends its output, and keeps the
-//! history that it records (`docs/formats/history.md`). All choices come from a seed.
+//! A client is a state machine without I/O or a clock. Its host passes it bytes and the time, sends its output, and
+//! keeps the history that it records (`docs/formats/history.md`). All choices come from a seed.
 
 pub mod books;
 pub mod client;

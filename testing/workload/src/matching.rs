@@ -18,10 +18,10 @@ const SELECTORS: [(&str, &[&str]); 6] = [
     ("JMSType LIKE '%re%'", &["red", "green"]),
 ];
 
-/// How the consumers of a world differ.
+/// How messages are matched to consumers in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Matching {
-    /// They do not.
+    /// All consumers are equivalent.
     #[default]
     None,
     /// Selectors match everything and last-value keys are unique, so the checker's rules on order and progress apply.
@@ -57,7 +57,7 @@ impl Matching {
         (self == Matching::Neutral).then(|| AddressRule::new(Pattern::any(), settings))
     }
 
-    /// A message that is sent again gets the same labels.
+    /// Returns the labels of a message. A resend gets the same labels.
     pub(crate) fn labels(self, id: MessageId) -> Labels {
         if let Matching::Alternating { is_grouped } = self {
             let (color, group) = (Some(COLORS[id.sequence as usize % 2]), is_grouped.then_some(GROUPS[0]));
@@ -93,7 +93,7 @@ pub(crate) struct Labels {
     pub(crate) closes_group: bool,
 }
 
-/// What one link asks for.
+/// The selector, priority and exclusivity of a consuming link.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     pub(crate) selector: &'static str,

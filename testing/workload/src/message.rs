@@ -1,4 +1,4 @@
-//! Messages as clients make and read them: bodies that say whose they are (`core/history`).
+//! Builds and identifies workload messages. Each body encodes its message id (see `core/history`).
 
 use crate::Protocol;
 use crate::books::RUN;
@@ -13,11 +13,11 @@ use packhorse_history::{MessageId, body};
 pub struct Shape {
     /// Bytes of the body, at least 40.
     pub size: usize,
-    /// To outlive the process.
+    /// The message must survive a broker restart.
     pub persistent: bool,
     /// 0 to 9.
     pub priority: u8,
-    /// Nobody waits for a confirm.
+    /// The message is sent presettled, so it gets no confirm.
     pub settled: bool,
 }
 
@@ -27,18 +27,18 @@ impl Default for Shape {
     }
 }
 
-/// What a producer likes to send.
+/// The distribution of a producer's messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
     /// Percent that are not persistent.
     pub volatile: u64,
-    /// Percent that have a priority of their own.
+    /// Percent that get a random priority instead of the default.
     pub priorities: u64,
     /// Percent that are sent settled.
     pub settled: u64,
-    /// So many messages of more than 1 MiB are left to be sent.
+    /// The number of messages over 1 MiB that may still be sent.
     pub huge: u32,
-    /// Percent of the chances to send one that are taken. Three messages in a thousand are such a chance.
+    /// Percent of eligible messages that exceed 1 MiB. Three messages in a thousand are eligible.
     pub huge_percent: u64,
 }
 
@@ -75,7 +75,7 @@ pub struct Press {
     pub timing: Timing,
     /// Which messages get the fields that consumers are matched by.
     pub matching: Matching,
-    /// The queues for which `matching` does not hold.
+    /// Per-queue overrides of `matching`.
     pub matching_by_queue: Vec<(&'static str, Matching)>,
     /// What to add to the clients' time to get the broker's wall clock. OpenWire and STOMP state an absolute expiry
     /// time, so without this their messages do not expire.
@@ -169,7 +169,7 @@ impl<'a> Outgoing<'a> {
 /// The property that holds a duplicate id.
 pub(crate) const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
 
-/// Messages whose bodies lie whole in these bytes: first byte of the body and its name.
+/// Calls `found` with the offset, length and message id of each body that is stored contiguously in `bytes`.
 pub fn find_bodies(bytes: &[u8], mut found: impl FnMut(usize, usize, MessageId)) {
     let mut at = 0;
     while let Some(next) = bytes[at..].iter().position(|byte| *byte == b'p') {

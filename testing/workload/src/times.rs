@@ -4,10 +4,10 @@ use crate::draw::Draw;
 use packhorse_history::MessageId;
 use packhorse_model::{AddressRule, Pattern, PolicyPatch};
 
-/// No drawn message is delayed or lives for longer.
+/// The maximum random delay or time to live.
 pub const LONGEST_MS: u64 = 1_500;
 
-/// The times of a message; 0 means none.
+/// The time to live and delivery delay of a message; 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// The time to live.
@@ -16,15 +16,15 @@ pub struct Times {
     pub delay_ms: u32,
 }
 
-/// Which times the messages of a world get.
+/// How the messages of a run get a time to live and a delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Timing {
-    /// No message has any.
+    /// No message has either.
     #[default]
     None,
     /// Some messages get random times.
     Drawn,
-    /// A script has set them.
+    /// All messages get the times that a script has set.
     Fixed(Times),
 }
 
@@ -34,7 +34,7 @@ impl Timing {
         if Draw::new(seed, 60).chance(35) { Timing::Drawn } else { Timing::None }
     }
 
-    /// A message that is sent again gets the same times.
+    /// Returns the times of a message. A resend gets the same times.
     pub fn times(self, id: MessageId) -> Times {
         match self {
             Timing::None => Times::default(),

@@ -1,4 +1,4 @@
-//! What the publishers and subscribers of the topic share. Their deliveries are judged by [`FanOut`], and by I15 of
+//! State shared by the topic's publishers and subscribers. Deliveries are checked by [`FanOut`] and by invariant I15 of
 //! the history.
 
 use crate::Protocol;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// The address that publishers send to.
 pub const TOPIC: &str = "topic://net.topics.prices";
 
-/// Begins a message that only tests the way from a broker to the subscriptions.
+/// The body prefix of a probe, which only tests the route from a broker to the subscriptions.
 pub const PROBE: &[u8] = b"probe from ";
 
 /// The producer in the id of a topic's message. No link has this number.
@@ -27,17 +27,17 @@ pub fn subscription_name(index: usize) -> String {
 /// A subscription.
 #[derive(Debug, Default)]
 pub struct Listener {
-    /// The broker that has it.
+    /// The broker that hosts the subscription.
     pub host: usize,
     /// A topic or a pattern.
     pub address: &'static str,
-    /// What its clients speak. Each protocol names a durable subscription differently.
+    /// The protocol of the subscribers. Each protocol names a durable subscription differently.
     pub protocol: Protocol,
-    /// It outlives its client.
+    /// The subscription outlives its client.
     pub is_durable: bool,
-    /// It has [`FanOut::SELECTOR`].
+    /// The subscription uses [`FanOut::SELECTOR`].
     pub is_selective: bool,
-    /// The broker has confirmed it.
+    /// The broker has confirmed the subscription.
     pub is_subscribed: bool,
     /// The brokers whose probes it has received.
     pub reached_from: BTreeSet<usize>,

@@ -1,5 +1,5 @@
-//! A client that browses: its links show what is in a queue and take nothing. It ends them and comes back, for a link that stays sees only
-//! what comes behind.
+//! A client that browses a queue without consuming. It reattaches periodically, because a link that stays attached sees
+//! only the messages after its position.
 
 use super::{Around, Line, Lost, Queue};
 use crate::Protocol;
@@ -16,10 +16,10 @@ pub struct Browser {
     queue: Queue,
     draw: Draw,
     link: Option<u64>,
-    /// Its end is asked for.
+    /// A detach has been requested.
     ending: bool,
     number: u32,
-    /// When it ends its link, and when it attaches another one.
+    /// The time of the next detach or attach.
     next_at: u64,
     every_us: u64,
     lives: u64,
@@ -46,7 +46,7 @@ impl Browser {
             connection::Event::Delivered(delivery) if !self.ending && !line.closing => {
                 let (message, crc_ok) = around.press.identify(delivery.body());
                 around.put(&Event::Browsed { message, consumer: self.number, crc_ok });
-                // Whatever it says of what it was shown: it is no concern of the queue's.
+                // No outcome of a browsed delivery may affect the queue.
                 if !delivery.settled {
                     let verdict = match self.draw.range(0, 4) {
                         0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },

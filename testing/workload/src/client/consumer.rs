@@ -1,5 +1,5 @@
-//! A consuming client: holds deliveries, ends them in every way there is, ends its links in every way there is, reads slowly or not at
-//! all for a while, says of deliveries what it said before.
+//! A consuming client. It holds deliveries, settles them with every outcome, closes its links in every possible way,
+//! reads slowly or pauses, and repeats earlier settlements.
 
 pub use super::intake::Use;
 use super::intake::{In, Standing};
@@ -9,40 +9,40 @@ use crate::connection::Event;
 use crate::draw::Draw;
 use packhorse_client_core::codec::Outcome;
 
-/// What goes wrong on purpose.
+/// A deliberate disruption.
 #[derive(Clone, Copy, Debug)]
 enum Mischief {
-    /// The connection is closed in order, with deliveries open.
+    /// Close the connection gracefully with unsettled deliveries.
     Close,
-    /// The session is ended in order, with deliveries open.
+    /// End the session gracefully with unsettled deliveries.
     EndSession,
-    /// A link is ended in order, after what is on its way has come, with deliveries open.
+    /// Drain a link, then detach it with unsettled deliveries.
     Drain(usize),
-    /// A link is ended in order while deliveries are on their way.
+    /// Detach a link while deliveries are in flight.
     Detach(usize),
-    /// Nothing is read for so many µs.
+    /// Stop reading for this many µs.
     Sleep(u64),
-    /// Deliveries that are over, or never were, are settled.
+    /// Settle a delivery that is already finished or never existed.
     Settle(usize),
 }
 
-/// See the module.
+/// A client that consumes on one or more links and disrupts them at random.
 pub struct Consumer {
     ins: Vec<In>,
     purpose: Use,
     draw: Draw,
-    /// From now on it does no mischief and accepts everything.
+    /// Disables disruptions and makes the consumer accept every delivery.
     pub calm: bool,
-    /// It keeps no credit open, but asks for one message at a time. STOMP cannot do that.
+    /// Requests one message at a time instead of keeping credit open. STOMP does not support this.
     pub polls: bool,
     poll_at: u64,
-    /// It picks a broker for each connection.
+    /// Picks a broker for each connection.
     pub roams: bool,
     mischief_at: u64,
     mischief_every: u64,
-    /// The session's channel is 0, as of the first of a connection.
+    /// The session is the first of its connection, so it uses channel 0.
     first_session: bool,
-    /// A survey saw everything.
+    /// The survey has drained all of its links.
     pub(super) surveyed: bool,
 }
 
@@ -64,7 +64,7 @@ impl Consumer {
         }
     }
 
-    /// Returns whether it neither surveys nor reads dead letters.
+    /// Returns whether the consumer neither surveys nor reads dead letters.
     pub fn takes_ordinary_messages(&self) -> bool {
         self.purpose == Use::Consume
     }
@@ -96,7 +96,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Answers until when it reads nothing.
+    /// Performs the actions that are due. Returns the time until which reading pauses, or 0 for no pause.
     pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<u64, Lost> {
         if !leaving && !self.calm && around.now_us >= self.mischief_at {
             self.mischief_at = around.now_us + self.draw.range(self.mischief_every / 2, self.mischief_every * 2);
@@ -120,7 +120,7 @@ impl Consumer {
                     input.polls = polls;
                     input.attach(line, token as u64, around)?;
                 }
-                // The last consumers of a world must take everything.
+                // The last consumers of a run must take every message, so they reattach without a selector.
                 Standing::Up if self.calm && input.terms.is_some() => input.drain(line)?,
                 Standing::Drained if self.calm && input.terms.is_some() => input.detach(line, around)?,
                 Standing::Up if self.purpose == Use::Survey || polls => input.drain(line)?,
@@ -182,7 +182,7 @@ impl Consumer {
             Mischief::Settle(which) if is_amqp && self.first_session => {
                 let stale: Vec<u32> = self.ins[which].stale.iter().copied().collect();
                 let first = match stale.len() {
-                    // One that never was.
+                    // A delivery id that never existed.
                     0 => 1 << 30,
                     many => stale[self.draw.below(many)],
                 };

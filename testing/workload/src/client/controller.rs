@@ -1,4 +1,4 @@
-//! A client's link to the coordinator of transactions: one request at a time, its answer in the caller's words.
+//! A client's link to the transaction coordinator, and protocol-independent types for its responses.
 
 use super::work::Work;
 use super::{Around, Line, Lost};
@@ -8,13 +8,13 @@ use crate::draw::Draw;
 use packhorse_client_core::transaction::{Request, TxOutcome, XaXid};
 use packhorse_history::Event;
 
-/// The link's number for its client.
+/// The link number of a client's first controller.
 pub(super) const TOKEN: u64 = 1_000;
 
-/// Format of all xids.
+/// The format id of generated xids.
 const FORMAT: i32 = 1;
 
-/// A transaction as its client knows it: the number in the history, and what the broker calls it.
+/// A transaction, identified both in the history and at the broker.
 #[derive(Clone, Debug)]
 pub struct Tx {
     /// The number in the history.
@@ -23,22 +23,23 @@ pub struct Tx {
     pub id: Vec<u8>,
 }
 
-/// An answer that outlives the bytes it came in.
+/// An owned response from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// The broker's name for what was declared.
+    /// The id that the broker assigned to the transaction.
     Declared(Vec<u8>),
     /// The request has succeeded.
     Done,
-    /// Not done, with the error's condition.
+    /// The request was rejected with this error condition.
     Refused(String),
-    /// A code of XA, and a page of branches with whether there are more.
+    /// An XA return code, a page of recovered branches, and whether more pages follow.
     Code(i32, Vec<Branch>, bool),
     /// The outcome of a named commit.
     Became(TxOutcome),
 }
 
-/// A branch's name. Usually the global id is the number of its transaction in the history, so that whoever lists it knows whose it is.
+/// The xid of a branch. The global id is usually the transaction's number in the history, so that a recovered branch
+/// can be traced to its transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Branch {
     /// The format id.
@@ -59,7 +60,7 @@ impl Branch {
         Branch { format, global: global.to_vec(), qualifier: qualifier.to_vec() }
     }
 
-    /// Its parts, as requests name them.
+    /// Returns the format id, global id and qualifier.
     pub(crate) fn parts(&self) -> (i32, &[u8], &[u8]) {
         (self.format, &self.global, &self.qualifier)
     }
@@ -68,7 +69,7 @@ impl Branch {
         XaXid { format_id: self.format, global_id: &self.global, branch_qualifier: &self.qualifier }
     }
 
-    /// As the history names it.
+    /// Returns the xid in the format of the history.
     pub fn name(&self) -> String {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         format!("{}:{}:{}", self.format, hex(&self.global), hex(&self.qualifier))
@@ -78,7 +79,7 @@ impl Branch {
 /// A link to the transaction coordinator, with at most one request in flight.
 #[derive(Debug, Default)]
 pub(super) struct Controller {
-    /// Its number among the controllers of its client, from 0.
+    /// The index among the client's controllers.
     pub(super) nth: u64,
     is_attached: bool,
     waits: bool,
@@ -94,7 +95,7 @@ impl Controller {
         line.wire.open_coordinator(self.link(), xa)
     }
 
-    /// Whether a request may go.
+    /// Returns whether a request can be sent now.
     pub(super) fn is_free(&self, line: &Line) -> bool {
         self.is_attached && !self.waits && line.wire.can_send(self.link())
     }
@@ -122,13 +123,13 @@ impl Controller {
         }
     }
 
-    /// The connection is gone.
+    /// Resets the controller after the connection is lost.
     pub(super) fn lost(&mut self) {
         (self.is_attached, self.waits) = (false, false);
     }
 }
 
-/// Tells the history that a transaction begins.
+/// Records the start of a transaction in the history.
 pub(super) fn begins(tx: u64, branch: Option<&Branch>, host: usize, around: &mut Around<'_>) {
     let (xid, broker) = (branch.map(Branch::name), host_name(host));
     around.put(&Event::TxBegin { tx, xid: xid.as_deref(), broker: Some(&broker) });

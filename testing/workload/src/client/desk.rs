@@ -1,4 +1,4 @@
-//! A link to the coordinator of a client that does as it is told: one question after the other, and everything that was answered.
+//! The coordinator link of a scripted client, and the requests that a script can send on it.
 
 use super::controller::{self, Branch, Controller, Said, Tx};
 use super::{Around, Line, Lost};
@@ -8,16 +8,16 @@ use packhorse_client_core::transaction::{
 };
 use packhorse_history::{Event, XaVerb};
 
-/// A branch as a script names it.
+/// The branch that a scripted request applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
-    /// Its xid.
+    /// The xid.
     pub name: Branch,
-    /// Its number in the history; none: the history is told nothing of it.
+    /// The transaction number in the history. With `None`, requests for the branch are not recorded.
     pub tx: Option<u64>,
 }
 
-/// What is asked of a branch.
+/// An XA operation on a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// `xa_start`.
@@ -71,21 +71,21 @@ impl Verb {
     }
 }
 
-/// What is asked of a coordinator.
+/// A request to the coordinator.
 #[derive(Clone, Debug)]
 pub enum Question {
     /// An XA verb.
     Branch(Subject, Verb),
-    /// All that is in doubt, in pages of so many.
+    /// Lists all in-doubt branches, page by page.
     Recover {
         /// Branches per page.
         page: u32,
     },
-    /// A local transaction, by its number in the history.
+    /// Declares the local transaction that has this number in the history.
     Declare(u64),
-    /// Its commit under this number of the client's session.
+    /// Commits a transaction under this commit number of the client's session.
     CommitAs(Tx, u64),
-    /// What became of that.
+    /// Queries the outcome of a named commit.
     Status {
         /// The number in the history.
         tx: u64,
@@ -94,22 +94,22 @@ pub enum Question {
     },
 }
 
-/// Whose commits a client's are.
+/// The broker and session ids that qualify a client's named commits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Identity {
     pub(super) broker: [u8; 16],
     pub(super) session: [u8; 16],
 }
 
-/// See the module.
+/// A coordinator link that sends a script's requests one at a time and keeps all responses.
 #[derive(Debug, Default)]
 pub struct Desk {
     controller: Controller,
     asked: Option<Question>,
     found: Vec<Branch>,
-    /// In order.
+    /// The responses, in order of arrival.
     pub answers: Vec<Said>,
-    /// What was started or declared, in order.
+    /// The transactions that were started or declared, in order.
     pub txs: Vec<Tx>,
 }
 
@@ -121,7 +121,7 @@ impl Desk {
         Ok(desk)
     }
 
-    /// False: not yet.
+    /// Records and sends a request. Returns false if the link cannot send it yet.
     pub(super) fn ask(
         &mut self,
         question: Question,
@@ -163,7 +163,7 @@ impl Desk {
         self.controller.ask(line, &request)
     }
 
-    /// An answer came.
+    /// Handles the coordinator's response.
     pub(super) fn heard(
         &mut self,
         said: Said,
@@ -207,7 +207,7 @@ impl Desk {
         Ok(())
     }
 
-    /// The connection is gone, or its session.
+    /// Handles the loss of the connection or session.
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let Some(Question::CommitAs(tx, _)) = self.asked.take() {
             around.put(&Event::CommitUnknown { tx: tx.number });
@@ -215,13 +215,13 @@ impl Desk {
         self.controller.lost();
     }
 
-    /// Nothing is asked that has no answer.
+    /// Returns whether no request is in flight.
     pub(super) fn is_answered(&self) -> bool {
         self.asked.is_none()
     }
 }
 
-/// Tells the history of a verb, or of its answer.
+/// Records an XA request in the history, or its response if there is a `code`.
 fn tell(subject: &Subject, verb: Verb, code: Option<i32>, around: &mut Around<'_>) {
     if subject.tx.is_some() {
         around.put(&Event::Xa { verb: verb.told(), xid: &subject.name.name(), code });

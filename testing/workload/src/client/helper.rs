@@ -1,5 +1,5 @@
-//! A second connection of a program that manages branches: it works in branches that its manager offers, joining them or resuming what
-//! the manager has suspended, and dies at each of its steps.
+//! The second connection of a transaction manager. It joins or resumes the branches that the manager offers, and can
+//! crash at any step.
 
 use super::controller::{Branch, Controller, Said, Tx};
 use super::work::Work;
@@ -11,30 +11,30 @@ use packhorse_history::{Event, XaVerb};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Percent of steps at which it dies.
+/// The probability of a simulated crash, applied before and after each step in a branch.
 const DEATHS: u64 = 4;
 
 /// A branch that a manager offers to its helper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Offer {
     pub(super) tx: u64,
-    /// It is suspended; else it is to be joined.
+    /// Whether the helper must resume the branch rather than join it.
     pub(super) suspended: bool,
     pub(super) stage: Stage,
 }
 
-/// How far an offer is.
+/// The progress of an offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Nobody has seen it.
+    /// The helper has not taken the offer yet.
     Open,
-    /// The helper is at it.
+    /// The helper is working on the branch.
     Taken,
-    /// It is no more, well or not.
+    /// The helper has finished, successfully or not.
     Done,
 }
 
-/// What the connections of one program have in common.
+/// The current offer, shared between a manager and its helper.
 #[derive(Clone, Debug, Default)]
 pub struct Board(Rc<Cell<Option<Offer>>>);
 
@@ -52,17 +52,17 @@ impl Board {
     }
 }
 
-/// What it is at.
+/// The helper's progress through a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Idle,
     Entering,
-    /// So many steps are left.
+    /// Holds the number of remaining steps.
     Working(u64),
     Ending,
 }
 
-/// See the module.
+/// A client that works in a manager's XA branches over a separate connection.
 pub struct Helper {
     work: Work,
     controller: Controller,
@@ -70,7 +70,7 @@ pub struct Helper {
     host: usize,
     board: Board,
     state: State,
-    /// The branch it works in.
+    /// The transaction number of the current branch.
     tx: u64,
     next_at: u64,
     beat_us: u64,
@@ -114,7 +114,7 @@ impl Helper {
                 self.work.enter(Some(&Tx { number: self.tx, id }));
                 self.state = State::Working(self.draw.range(0, 4));
             }
-            // Its manager was quicker, or somebody died.
+            // The manager won the race, or a participant crashed.
             (State::Entering, Said::Code(code, ..)) => {
                 self.tell(XaVerb::Start, Some(code), around);
                 self.board.set(Stage::Done);
@@ -143,7 +143,7 @@ impl Helper {
             return Err("the helper dies".into());
         }
         self.go(line, around)?;
-        // What it asked for may arrive all the same.
+        // The request may still reach the broker after this crash.
         if self.state != State::Idle && dies(&mut self.draw) { Err("the helper dies".into()) } else { Ok(()) }
     }
 
@@ -191,12 +191,12 @@ impl Helper {
         Some(self.next_at)
     }
 
-    /// What waits for an answer.
+    /// Returns the number of outstanding sends and deliveries, plus one while in a branch.
     pub(super) fn open(&self) -> u64 {
         self.work.open() + u64::from(self.state != State::Idle)
     }
 
-    /// It is in no branch.
+    /// Returns whether the helper is outside any branch.
     pub(super) fn is_done(&self) -> bool {
         self.state == State::Idle
     }

@@ -1,5 +1,5 @@
-//! A client that breaks rules: frames that mean nothing, claims on what is not its own, bytes of the dice. It has no messages of its own,
-//! so nobody else may notice it.
+//! A client that violates AMQP with invalid frames, dispositions for deliveries that it does not own, and random bytes.
+//! It has no messages of its own, so it must have no effect on other clients.
 
 use super::{Around, Line, Lost, Queue};
 use crate::connection::Receiver;
@@ -9,7 +9,7 @@ use packhorse_client_core::codec::{
     Transfer,
 };
 
-/// See the module.
+/// A client that attaches one link and then sends random protocol violations.
 pub struct Hostile {
     queue: Queue,
     draw: Draw,
@@ -25,7 +25,7 @@ impl Hostile {
 
     pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
         if leaving {
-            // Whatever it said before: it goes.
+            // Close regardless of what was sent before.
             return line.close(around);
         }
         if around.now_us < self.next_at {
@@ -51,7 +51,7 @@ impl Hostile {
         };
         match draw.range(0, 9) {
             0 | 1 => {
-                // Of deliveries that others have.
+                // A disposition for the deliveries of other clients.
                 let (first, last) = (draw.range(0, 50) as u32, draw.range(50, u64::from(u32::MAX / 2)) as u32);
                 let state = Some(DeliveryState::Accepted);
                 let (role, settled) = (if draw.chance(70) { Role::Receiver } else { Role::Sender }, draw.chance(70));
@@ -76,7 +76,7 @@ impl Hostile {
                 amqp(channel, &|out| Detach { handle, closed: true, error: None }.encode(out));
             }
             6 => {
-                // The same name again, without an end to it; or one without an address.
+                // An attach without an address, which may also reuse the name of an attached link.
                 let attach = Attach {
                     name: "in-0",
                     handle,

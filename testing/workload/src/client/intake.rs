@@ -1,4 +1,4 @@
-//! One consuming link over all its lives: what it holds, how deliveries end, how the link ends, and what of that is recorded when.
+//! A consumer link across reattaches: its unsettled deliveries, settlement, detach, and when each is recorded.
 
 use super::controller::Tx;
 use super::{Around, Line, Lost, Queue};
@@ -12,63 +12,63 @@ use packhorse_client_core::{Limits, MessageView, Verdict};
 use packhorse_history::{Event, MessageId};
 use std::collections::VecDeque;
 
-/// Where dead letters go.
+/// The name of the dead-letter queue.
 const DEAD_LETTERS: &str = "DLQ";
 
-/// Credit of a link that looks at everything there is.
+/// The credit of a survey link, which must receive the whole queue.
 const SURVEY_CREDIT: u32 = 20_000;
 
-/// Deliveries that are over, remembered so that they can be ended once more.
+/// The number of finished deliveries that are remembered for duplicate settlement.
 const STALE: usize = 32;
 
-/// Where a link is in its life.
+/// The lifecycle state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// There is none.
+    /// The link is not attached.
     None,
-    /// Asked for.
+    /// An attach has been sent.
     Coming,
-    /// It stands.
+    /// The broker has answered the attach.
     Up,
-    /// What is ready was asked for, and no more comes after the answer.
+    /// A drain has been requested.
     Draining,
-    /// The answer came.
+    /// The drain has completed. Only a link with a prefetch size can still get deliveries.
     Drained,
-    /// Its end is asked for, and everything that came is recorded.
+    /// A detach has been sent, and every delivery has been recorded.
     Ending,
-    /// Its end is asked for, or that of its session or connection, and something may be on its way.
+    /// The link, its session or its connection is closing, and deliveries may still be in flight.
     Closing,
 }
 
-/// What becomes of what a link gets.
+/// What a link does with its deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// It is consumed.
+    /// Consumes ordinary messages.
     Consume,
-    /// It is consumed; it is a dead letter.
+    /// Consumes dead letters.
     DeadLetters,
-    /// It is looked at and given back.
+    /// Records which messages are present, and leaves them in the queue.
     Survey,
 }
 
-/// How a link likes to work.
+/// The flow control and settlement settings of a link.
 #[derive(Clone, Copy, Debug)]
 pub struct Manner {
-    /// Answers to acknowledgements are asked for.
+    /// Asks the broker to confirm settlements.
     pub careful: bool,
     /// Deliveries need no acknowledgement. OpenWire has no such mode.
     pub presettled: bool,
     /// The credit or prefetch size.
     pub credit: u32,
-    /// So many deliveries stay without an end …
+    /// The number of deliveries to keep unsettled.
     pub hold: usize,
-    /// … for so many µs, about.
+    /// The approximate time to keep them unsettled, in µs.
     pub hold_us: u64,
     /// Percent of deliveries that are accepted.
     pub accepts: u64,
 }
 
-/// A delivery that was given back or rejected in a transaction.
+/// A delivery that was released, modified or rejected in a transaction.
 #[derive(Clone, Debug)]
 pub(super) struct Returned {
     message: MessageId,
@@ -78,14 +78,14 @@ pub(super) struct Returned {
 }
 
 impl Returned {
-    /// Its transaction may be committed from now on.
+    /// Notes that the transaction may commit from now on.
     pub(super) fn may_happen(&self, around: &mut Around<'_>) {
         if self.rejected {
             around.books.contents.rejects(self.message);
         }
     }
 
-    /// The broker has answered that it is.
+    /// Notes that the broker has confirmed the commit.
     pub(super) fn happened(&self, around: &mut Around<'_>) {
         let at_ns = around.books.stamp();
         around.books.contents.returned(at_ns, self.message, self.said, &self.queue);
@@ -95,7 +95,7 @@ impl Returned {
     }
 }
 
-/// A delivery without an end.
+/// An unsettled delivery.
 #[derive(Clone, Copy, Debug)]
 struct Held {
     delivery: u32,
@@ -104,39 +104,40 @@ struct Held {
     consumer: u32,
 }
 
-/// See the module.
+/// A consumer link that tracks its deliveries and records them in the history.
 pub struct In {
     pub(super) queue: Queue,
     manner: Manner,
     /// The selector and rank of the link, set before it attaches.
     pub(super) terms: Option<Terms>,
     purpose: Use,
-    /// It belongs to a client that works in transactions.
+    /// The link belongs to a transactional client.
     pub(super) transacted: bool,
-    /// It asks for one message at a time, set before it attaches.
+    /// The link requests one message at a time. Set before it attaches.
     pub(super) polls: bool,
     link: Option<u64>,
-    /// It has a prefetch size instead of credit, so a drain does not stop deliveries.
+    /// The link has a prefetch size instead of credit, so a drain does not stop deliveries.
     prefetches: bool,
     /// The credit that the history shows.
     credit: u32,
-    /// The consumer number for deliveries that the library repeats after a rollback. They use none of the link's credit.
+    /// The consumer number for deliveries that the library repeats after a rollback. They use none of the link's
+    /// credit.
     retained: Option<u32>,
     pub(super) standing: Standing,
-    /// What is accepted is so in this transaction.
+    /// The transaction in which deliveries are accepted.
     pub(super) tx: Option<Tx>,
     number: u32,
     attached_ns: u64,
     held: VecDeque<Held>,
-    /// Ended, without the broker's answer: delivery, message, whether it was acknowledged, what was said if not. About in the order of
-    /// ending.
+    /// Settlements that the broker has not confirmed, roughly in the order sent: the delivery, the message, whether it
+    /// was accepted, and how it was modified otherwise.
     asked: VecDeque<(u32, MessageId, bool, Said)>,
-    /// What ended in the transaction otherwise than accepted.
+    /// The deliveries settled in the current transaction with an outcome other than accepted.
     pub(super) returned: Vec<Returned>,
     pub(super) stale: VecDeque<u32>,
-    /// A delivery has begun to come and is not whole: the link's count has it, the history not yet.
+    /// A delivery has partly arrived. The link's delivery count includes it, but the history does not yet.
     partly: bool,
-    /// When it ends what it holds, however little.
+    /// When to settle held deliveries, however few there are.
     pub(super) settle_at: Option<u64>,
 }
 
@@ -171,7 +172,7 @@ impl In {
         }
     }
 
-    /// Deliveries without an end, or without the answer to it.
+    /// Returns the number of deliveries that are unsettled or whose settlement is unconfirmed.
     pub(super) fn open(&self) -> u64 {
         (self.held.len() + self.asked.len()) as u64
     }
@@ -229,7 +230,7 @@ impl In {
         }
     }
 
-    /// Returns whether it records deliveries, which it stops to do when it begins to end.
+    /// Returns whether the link records deliveries, which stops when it begins to close.
     pub(super) fn is_receiving(&self) -> bool {
         !matches!(self.standing, Standing::None | Standing::Ending | Standing::Closing)
     }
@@ -307,7 +308,7 @@ impl In {
         message
     }
 
-    /// Ends one delivery; one that is not there has ended with its link.
+    /// Settles one delivery. Does nothing if it is no longer held because its link has ended.
     pub(super) fn decide(
         &mut self,
         line: &mut Line,
@@ -322,7 +323,7 @@ impl In {
         Ok(())
     }
 
-    /// Ends deliveries: those that are more than it likes to hold, or have been held for long. `calm`: all, and well.
+    /// Settles deliveries if too many are held or the hold time has passed. With `accept_all`, accepts all of them.
     pub(super) fn settle(
         &mut self,
         line: &mut Line,
@@ -342,7 +343,7 @@ impl In {
         };
         while self.held.len() > keep {
             let first = self.held.pop_front().expect("there are more than are kept");
-            // Not always the oldest: some stay while many pass.
+            // Sometimes skip the oldest, so that a few deliveries stay unsettled while many later ones are settled.
             let one = if !calm && draw.chance(5) && !self.held.is_empty() {
                 let at = draw.below(self.held.len());
                 std::mem::replace(&mut self.held[at], first)
@@ -379,7 +380,7 @@ impl In {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let Held { message, consumer, .. } = one;
-        // Of what it does not accept a part is no part of the transaction.
+        // Some outcomes other than accepted are sent outside the transaction.
         let inside = verdict == Verdict::Accept || line.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
         let tx = self.tx.as_ref().filter(|_| inside);
         let number = tx.map(|tx| tx.number);
@@ -401,7 +402,7 @@ impl In {
         let mut said = Said::default();
         let mut added = Vec::new();
         let verdict = match verdict {
-            // Every other one has something added.
+            // Add an annotation to every second delivery.
             Verdict::Modify { failed, undeliverable_here } if one.delivery.is_multiple_of(2) => {
                 let number = around.books.contents.number();
                 said = Said { failed, added: Some(number) };
@@ -437,7 +438,7 @@ impl In {
         self.stale.push_back(delivery);
     }
 
-    /// The broker's answer to the end of a delivery.
+    /// Handles the broker's confirmation of a settlement.
     fn confirmed(&mut self, at_ns: u64, delivery: u32, around: &mut Around<'_>) {
         let Some(at) = self.asked.iter().position(|(asked, ..)| *asked == delivery) else { return };
         let (_, message, acknowledged, said) = self.asked.remove(at).expect("it was just found");
@@ -458,7 +459,7 @@ impl In {
         Ok(())
     }
 
-    /// This is its credit from here on.
+    /// Sets the link's credit and records it.
     pub(super) fn give_credit(&mut self, line: &mut Line, credit: u32, around: &mut Around<'_>) -> Result<(), Lost> {
         self.record_credit(credit + u32::from(self.partly), around);
         line.wire.grant(self.link()?, credit)
@@ -469,7 +470,7 @@ impl In {
         self.standing == Standing::Up
     }
 
-    /// Asks for what is ready; its link ends after that.
+    /// Starts a drain if the link is attached, as before a detach or in a poll.
     pub(super) fn drain(&mut self, line: &mut Line) -> Result<(), Lost> {
         let Some(link) = self.link.filter(|_| self.standing == Standing::Up) else { return Ok(()) };
         self.standing = Standing::Draining;
@@ -483,7 +484,7 @@ impl In {
         self.drain(line)
     }
 
-    /// No more comes.
+    /// Handles the completion of a drain.
     fn drained(&mut self, around: &mut Around<'_>) {
         if self.standing == Standing::Draining {
             self.standing = Standing::Drained;
@@ -493,12 +494,12 @@ impl In {
         }
     }
 
-    /// Ends the link in order, if it stands.
+    /// Detaches the link gracefully if it is attached or drained.
     pub(super) fn detach(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
         let Some(link) = self.link.filter(|_| matches!(self.standing, Standing::Up | Standing::Drained)) else {
             return Ok(());
         };
-        // After a drain everything that came is recorded, and the answer to the end says so.
+        // After a drain every delivery has been recorded, so the broker's detach can be recorded as confirmed.
         let exact = self.standing == Standing::Drained && !self.prefetches;
         // An OpenWire application may have seen a delivery without settling it, which then counts as a failure.
         let oldest = self.held.iter().filter(|held| held.consumer == self.number).min_by_key(|held| held.delivery);
@@ -521,8 +522,8 @@ impl In {
         Ok(())
     }
 
-    /// The link is over, or its session or connection. Unless that has `answered` the client's request, the broker may
-    /// not have read what the client sent before.
+    /// Handles the end of the link, its session or its connection. Unless that `answered` the client's own request, the
+    /// broker may not have read the client's earlier frames.
     pub(super) fn ended(&mut self, answered: bool, around: &mut Around<'_>) {
         let consumer = self.number;
         match self.standing {
@@ -538,7 +539,7 @@ impl In {
         (self.standing, self.link) = (Standing::None, None);
     }
 
-    /// The link ends with its session or connection: closed in `orderly` fashion, which is an act, or gone.
+    /// Ends the link with its session or connection, which the client is closing (`orderly`) or has lost.
     pub(super) fn ends(&mut self, orderly: bool, around: &mut Around<'_>) {
         let over = matches!(self.standing, Standing::None | Standing::Ending | Standing::Closing);
         if !over && self.purpose == Use::Consume {
@@ -566,7 +567,7 @@ impl In {
     }
 }
 
-/// Why a dead letter is one, as its broker says.
+/// Returns the dead-letter reason from the broker's annotation.
 pub(super) fn reason_of(delivery: &connection::Delivery) -> Option<String> {
     let view = MessageView::parse(delivery.amqp()?, &Limits::default()).ok()?;
     Some(view.message_annotations()?.get("x-opt-packhorse-reason")?.as_str()?.to_owned())
@@ -579,7 +580,7 @@ mod tests {
     use crate::message::Press;
     use packhorse_history::Source;
 
-    /// What a link's book says of its end, which was asked for in order when it stood so, if that came with this reason.
+    /// Returns the events that a link in the given state records when it ends.
     fn told(standing: Standing, answered: bool) -> Vec<String> {
         let (mut books, mut press, mut wrong) = (Books::default(), Press::default(), Vec::new());
         let book = books.open("client-0".into());
@@ -600,8 +601,8 @@ mod tests {
         told
     }
 
-    /// Seed 7666 of 16019ad: the broker gave up a connection of which nothing came, just when its client wanted to end it, and what the
-    /// client had acknowledged last was thought to have arrived.
+    /// Regression test for seed 7666 at 16019ad: the broker timed out an idle connection just as the client was closing
+    /// it, and the client's last acknowledgements were wrongly assumed to have arrived.
     #[test]
     fn an_end_with_a_reason_is_no_answer_to_what_was_said_before() {
         for standing in [Standing::Closing, Standing::Ending] {

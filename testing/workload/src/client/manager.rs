@@ -1,6 +1,6 @@
-//! A transaction manager that commits in two phases. It has a log of its own, which survives it; it dies at each of its steps, and what
-//! was prepared it decides later, from another connection, as its log says. Its branches it suspends now and then and resumes, here or
-//! on the connection of its helper, who may also join one.
+//! A transaction manager that uses two-phase commit. It can crash at any step. Its log survives, and determines how it
+//! resolves prepared branches on a later connection. It sometimes suspends a branch and resumes it on its own
+//! connection or on that of its helper, which can also join a branch.
 
 use super::controller::{self, Branch, Controller, Said, Tx};
 use super::desk::Verb;
@@ -14,68 +14,68 @@ use packhorse_client_core::transaction::{Request, XaRecover, flags};
 use packhorse_history::{Event, XaVerb};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Percent of steps at which it dies.
+/// The probability of a simulated crash, applied before and after each step.
 const DEATHS: u64 = 5;
 
-/// So many beats an offer that nobody takes stands.
+/// The number of steps for which the offer of a suspended branch stays open.
 const OFFERED: u64 = 12;
 
-/// What its log says of a branch that it asked to prepare, until the branch is over.
+/// The log entry of a branch, kept from the prepare request until the branch is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Entry {
-    /// The outcome that it decided; none: to be rolled back.
+    /// Whether the manager decided to commit. An undecided branch is rolled back.
     commit: Option<bool>,
-    /// An operator was quicker: only to be forgotten.
+    /// An operator completed the branch heuristically, so it only needs to be forgotten.
     heuristic: bool,
 }
 
-/// What it is at.
+/// The manager's progress through recovery or a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    /// It has to ask what is in doubt, behind this branch; found so far.
+    /// Listing in-doubt branches. Holds those found so far; the next page starts after the last one.
     Recovering(Vec<Branch>),
     Idle,
     Starting,
-    /// So many steps are left.
+    /// Holds the number of remaining steps.
     Working(u64),
-    /// So many are left when it is resumed.
+    /// Holds the number of steps that remain after resuming.
     Suspending(u64),
-    /// The same; so many beats the helper has time to take it.
+    /// Holds the steps that remain after resuming, and the steps left for the helper to take the offer.
     Suspended(u64, u64),
     Resuming(u64),
-    /// Then prepare, or commit in one phase.
+    /// Ending the branch, before a prepare or a one-phase commit.
     Ending {
         one_phase: bool,
     },
     Preparing,
-    /// The verb that is asked of this branch.
+    /// Completing this branch with this verb.
     Deciding(u64, XaVerb),
 }
 
-/// See the module.
+/// A client that runs XA branches and recovers them after a crash.
 pub struct Manager {
     work: Work,
     controller: Controller,
     draw: Draw,
     host: usize,
-    /// Branches that are still to be.
+    /// The number of branches left to start.
     left: u64,
     log: BTreeMap<u64, Entry>,
-    /// So many prepared branches stay in doubt while it works in the next.
+    /// The number of prepared branches to leave in doubt while working in the next one.
     pub postponed: usize,
     state: State,
-    /// The branch it works in.
+    /// The transaction number of the current branch.
     tx: u64,
-    /// Where it offers branches to its helper, if it has one.
+    /// The offer shared with the helper, if there is a helper.
     board: Option<Board>,
-    /// Branches that were offered: another connection may be in them still.
+    /// The branches that were offered. Another connection may still be associated with them.
     shared: BTreeSet<u64>,
     next_at: u64,
     beat_us: u64,
 }
 
 impl Manager {
-    /// Returns a manager of so many `branches`, with a step about every `beat_us`.
+    /// Returns a manager that runs `branches` branches, with a step about every `beat_us`.
     pub fn new(work: Work, host: usize, draw: Draw, branches: u64, beat_us: u64, board: Option<Board>) -> Manager {
         Manager {
             work,
@@ -116,7 +116,7 @@ impl Manager {
         Branch::new(tx, self.host)
     }
 
-    /// Tells the history of a verb, or of its answer.
+    /// Records an XA request in the history, or its response if there is a `code`.
     fn tell(&self, verb: XaVerb, tx: u64, code: Option<i32>, around: &mut Around<'_>) {
         around.put(&Event::Xa { verb, xid: &self.branch(tx).name(), code });
     }
@@ -161,7 +161,7 @@ impl Manager {
             (State::Resuming(left), Said::Code(code, ..)) => {
                 self.tell(XaVerb::Start, tx, Some(code), around);
                 self.state = match code {
-                    // The helper is in it still, or the broker believes so.
+                    // XAER_PROTO: the broker still considers the helper associated with the branch.
                     -6 if self.shared.contains(&tx) => State::Suspended(left, 0),
                     _ => State::Deciding(tx, XaVerb::Rollback),
                 };
@@ -171,9 +171,9 @@ impl Manager {
                 self.state = match (code, one_phase) {
                     (0, true) => State::Deciding(tx, XaVerb::Commit),
                     (0, false) => State::Preparing,
-                    // The helper has ended it.
+                    // The helper has already ended the branch.
                     (-6, _) if self.shared.contains(&tx) => State::Preparing,
-                    // It can only be rolled back.
+                    // The branch can only be rolled back.
                     _ => State::Deciding(tx, XaVerb::Rollback),
                 };
             }
@@ -185,7 +185,7 @@ impl Manager {
                 } else if matches!(code, 3 | -4 | 100..=107) {
                     self.log.remove(&tx);
                 } else if code == -6 && self.shared.contains(&tx) {
-                    // The helper is in it still, or the broker believes so.
+                    // XAER_PROTO: the broker still considers the helper associated with the branch.
                     self.log.remove(&tx);
                     self.state = State::Preparing;
                 }
@@ -200,26 +200,27 @@ impl Manager {
         Ok(())
     }
 
-    /// The list of branches in doubt is complete.
+    /// Records the complete list of in-doubt branches.
     fn recovered(&self, found: &[Branch], around: &mut Around<'_>) {
         let names: Vec<String> = found.iter().map(Branch::name).collect();
         let broker = host_name(self.host);
         around.put(&Event::RecoverList { xids: Some(&names.join(" ")), broker: Some(&broker) });
-        // All that its log has is decided now, also what is not in the list: its prepare may still be on its way, on a connection that the
-        // broker believes to be alive.
+        // Every branch in the log gets resolved, even one that is not listed: its prepare may still be in flight on a
+        // connection that the broker considers alive.
     }
 
     fn decided(&mut self, tx: u64, verb: XaVerb, code: i32, around: &mut Around<'_>) {
         match code {
-            // Nothing was decided, or nobody knows: once more.
+            // XA_RETRY or XAER_RMFAIL: the request had no effect or its outcome is unknown, so a logged branch is
+            // retried.
             4 | -7 => {}
-            // The helper is in it still, or the broker believes so.
+            // XAER_PROTO: the broker still considers the helper associated with the branch.
             -6 if self.shared.contains(&tx) => {
                 if !self.log.contains_key(&tx) {
                     self.state = State::Deciding(tx, verb);
                 }
             }
-            // An operator has decided otherwise, or the same: that is to be forgotten.
+            // An operator's heuristic outcome must be forgotten, whether or not it matches the decision.
             5..=8 if verb != XaVerb::Forget => {
                 self.log.insert(tx, Entry { commit: None, heuristic: true });
             }
@@ -230,7 +231,7 @@ impl Manager {
         }
     }
 
-    /// Offers its branch to its helper: to resume it, or to join it. False: not now.
+    /// Randomly offers the current branch for the helper to resume or join. Returns whether it was offered.
     fn offer(&mut self, suspended: bool) -> bool {
         let (tx, percent) = (self.tx, if suspended { 60 } else { 40 });
         let Some(board) = self.board.as_ref().filter(|board| board.offer().is_none()) else { return false };
@@ -242,7 +243,7 @@ impl Manager {
         offers
     }
 
-    /// Takes back what nobody has taken. How far what is left of the offer is.
+    /// Withdraws the offer unless the helper is working on it. Returns the stage that the offer had reached.
     fn withdraw(&self) -> Option<Stage> {
         let board = self.board.as_ref()?;
         let offer = board.offer()?;
@@ -253,7 +254,7 @@ impl Manager {
     }
 
     fn wait(&mut self, around: &Around<'_>) {
-        // Now and then it takes its time, and its branch is in doubt for long.
+        // An occasional long pause keeps a branch in doubt for a long time.
         let most = if self.draw.chance(10) { self.beat_us * 40 } else { self.beat_us * 2 };
         self.next_at = around.now_us + self.draw.range(self.beat_us / 4, most);
     }
@@ -268,7 +269,7 @@ impl Manager {
             return Err("the manager dies".into());
         }
         self.go(line, around)?;
-        // What it asked for may arrive all the same.
+        // The request may still reach the broker after this crash.
         if !leaving && self.draw.chance(DEATHS) { Err("the manager dies".into()) } else { Ok(()) }
     }
 
@@ -342,14 +343,14 @@ impl Manager {
                 self.state = State::Working(steps.saturating_sub(1));
                 self.work.step(line, &mut self.draw, around)
             }
-            // Mostly it waits for its helper; now and then it is too quick.
+            // Usually wait for the helper to finish, but sometimes race with it.
             State::Preparing | State::Deciding(_, XaVerb::Commit)
                 if self.withdraw() == Some(Stage::Taken) && !self.draw.chance(10) =>
             {
                 Ok(())
             }
             State::Preparing => {
-                // In the log before it is asked for: what is prepared is never forgotten.
+                // Log before sending the prepare, so that the manager never loses track of a prepared branch.
                 self.log.insert(tx, Entry::default());
                 self.ask(line, tx, Verb::Prepare, around)
             }
@@ -358,7 +359,7 @@ impl Manager {
         }
     }
 
-    /// Ends the work in its branch.
+    /// Sends `xa_end` for the current branch.
     fn end(&mut self, line: &mut Line, flags: u32, around: &mut Around<'_>) -> Result<(), Lost> {
         self.state = State::Ending { one_phase: self.draw.chance(15) };
         self.ask(line, self.tx, Verb::End(flags), around)
@@ -387,7 +388,7 @@ impl Manager {
         busy.then_some(self.next_at)
     }
 
-    /// There are more to be.
+    /// Adds to the number of branches to run.
     pub fn more(&mut self, branches: u64) {
         self.left += branches;
     }
@@ -396,17 +397,17 @@ impl Manager {
         self.left = 0;
     }
 
-    /// Returns how many branches it knows to be prepared.
+    /// Returns the number of branches that are known to be prepared.
     pub fn in_doubt(&self) -> usize {
         self.log.values().filter(|entry| entry.commit.is_some()).count()
     }
 
-    /// What waits for an answer.
+    /// Returns the number of outstanding sends and deliveries, plus one while a branch is in progress.
     pub(super) fn open(&self) -> u64 {
         self.work.open() + u64::from(!matches!(self.state, State::Idle | State::Recovering(_)))
     }
 
-    /// It has nothing to do, and nothing of its is in doubt.
+    /// Returns whether all branches have run and none is in doubt.
     pub(super) fn is_done(&self) -> bool {
         self.left == 0 && self.state == State::Idle && self.log.is_empty()
     }

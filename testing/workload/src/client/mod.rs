@@ -1,7 +1,7 @@
-//! Clients: each uses one connection at a time, over all lives of its broker, and writes down
-//! what it does and sees by the rules of `docs/formats/history.md`.
+//! Workload clients. Each uses one connection at a time, across broker restarts, and records its actions and
+//! observations as specified in `docs/formats/history.md`.
 //!
-//! This file owns what all have in common: coming, going, reading, ticking. What they do is in the files beside it.
+//! This module handles connecting, disconnecting, input and ticks. The submodules implement the roles.
 
 mod browser;
 mod consumer;
@@ -47,16 +47,16 @@ pub use subscriber::Subscriber;
 pub use transactor::Transactor;
 pub use work::Work;
 
-/// Silence after which a client gives its broker up, and a broker its client.
+/// The default idle timeout of both clients and brokers.
 pub const IDLE_MS: u32 = 3_000;
 
-/// Between two ticks of a history.
+/// The interval between tick events in a history.
 const TICK_US: u64 = 200_000;
 
-/// Why a connection is of no more use; a sentence.
+/// A description of why a connection is no longer usable.
 pub type Lost = String;
 
-/// A name of a queue: as the broker knows it, and as the history does.
+/// The names of a queue at the broker and in the history.
 #[derive(Clone, Debug)]
 pub struct Queue {
     /// The address.
@@ -72,7 +72,7 @@ impl Queue {
     }
 }
 
-/// What a client is for.
+/// The behavior of a client.
 pub enum Role {
     /// Sends messages.
     Produce(Producer),
@@ -101,7 +101,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Returns the protocols over which it can work.
+    /// Returns the protocols that the role supports.
     pub fn protocols(&self) -> &'static [Protocol] {
         match self {
             Role::Consume(consumer) if consumer.takes_ordinary_messages() => &Protocol::ALL,
@@ -109,14 +109,14 @@ impl Role {
                 &Protocol::ALL
             }
             Role::Manage(_) => Protocol::XA,
-            // An OpenWire join cannot be told from a start, so a late helper would begin a second branch.
+            // An OpenWire join is indistinguishable from a start, so a late helper would begin a second branch.
             Role::Help(_) | Role::Consume(_) | Role::Annoy(_) | Role::Reply(_) | Role::Rpc(_) | Role::Script(_) => {
                 &[Protocol::Amqp]
             }
         }
     }
 
-    /// Makes it start no new messages or transactions.
+    /// Stops the role from starting new messages or transactions.
     pub fn wind_down(&mut self) {
         match self {
             Role::Produce(producer) => producer.wind_down(),
@@ -127,28 +127,28 @@ impl Role {
     }
 }
 
-/// How far a client is.
+/// The lifecycle stage of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It does what it is for.
+    /// The client is performing its role.
     Working,
-    /// It is to end everything in order and go.
+    /// The client is shutting down gracefully.
     Leaving,
-    /// It is not there.
+    /// The client is disconnected and does not reconnect.
     Gone,
 }
 
-/// What happens around a client in one step.
+/// The context of one step of a client.
 pub struct Around<'a> {
     /// The monotonic time.
     pub now_us: u64,
     /// The histories.
     pub books: &'a mut Books,
-    /// The client's own among them.
+    /// The index of the client's own history.
     pub book: usize,
     /// Builds messages.
     pub press: &'a mut Press,
-    /// A fault of ours: the world must not go on.
+    /// Unexpected errors, any of which must stop the run.
     pub wrong: &'a mut Vec<String>,
 }
 
@@ -157,18 +157,18 @@ impl Around<'_> {
         self.now_us / 1000
     }
 
-    /// Writes down what the client does or sees now.
+    /// Records an event in the client's history at the current time.
     fn put(&mut self, event: &packhorse_history::Event<'_>) {
         self.books.put(self.book, event);
     }
 
-    /// The same of an earlier moment: see `Books::stamp`.
+    /// Records an event with an earlier timestamp from `Books::stamp`.
     fn put_at(&mut self, at_ns: u64, event: &packhorse_history::Event<'_>) {
         self.books.put_at(at_ns, self.book, event);
     }
 }
 
-/// A connection as its client knows it.
+/// A client's current connection.
 struct Line {
     wire: Box<dyn Connection>,
     protocol: Protocol,
@@ -178,40 +178,40 @@ struct Line {
 }
 
 impl Line {
-    /// Ends the connection in order.
+    /// Closes the connection gracefully.
     fn close(&mut self, around: &Around<'_>) -> Result<(), Lost> {
         self.closing = true;
         self.wire.close(around.now_ms())
     }
 
-    /// For what only clients do that speak AMQP.
+    /// Returns the AMQP connection. Panics if the client uses another protocol.
     fn amqp(&mut self) -> &mut Amqp {
         self.wire.amqp().expect("the client speaks AMQP")
     }
 }
 
-/// A client over all of its connections.
+/// A client, whose state persists across its connections.
 pub struct Person {
-    /// Its number in the books.
+    /// The index of the client's history in [`Books`].
     pub book: usize,
     /// The broker that it connects to.
     pub host: usize,
-    /// What it does.
+    /// The client's behavior.
     pub role: Role,
     /// One of [`Role::protocols`]. It must not change after the first connection.
     pub protocol: Protocol,
     /// The idle timeout that it asks for.
     pub idle_ms: u32,
-    /// How far it is.
+    /// The lifecycle stage.
     pub stage: Stage,
     line: Option<Line>,
     /// The host's number for the current connection.
     pub stream: Option<usize>,
-    /// When it connects.
+    /// The time of the next connection attempt.
     pub connects_at: Option<u64>,
-    /// It reads nothing before.
+    /// The client reads no input before this time.
     pub asleep_until: u64,
-    /// When the world looks after it next; kept by the world.
+    /// The time of the next scheduled wakeup, maintained by the host.
     pub alarm_at: Option<u64>,
     draw: Draw,
     name: String,
@@ -287,7 +287,7 @@ impl Person {
         }
     }
 
-    /// Returns whether it has a connection.
+    /// Returns whether the client has a connection.
     pub fn is_connected(&self) -> bool {
         self.line.is_some()
     }
@@ -299,7 +299,7 @@ impl Person {
         }
     }
 
-    /// Returns whether the latest [`Person::take_output`] has left some.
+    /// Returns whether output remained after the latest [`Person::take_output`].
     pub fn has_output(&self) -> bool {
         self.line.as_ref().is_some_and(|line| line.has_output)
     }
@@ -309,14 +309,14 @@ impl Person {
         self.line.as_ref().is_some_and(|line| !line.has_output && line.wire.is_finished())
     }
 
-    /// Makes it close its connection in order and stay away.
+    /// Makes the client close its connection gracefully and not reconnect.
     pub fn dismiss(&mut self) {
         if self.stage == Stage::Working {
             self.stage = if self.is_connected() { Stage::Leaving } else { Stage::Gone };
         }
     }
 
-    /// The connection is gone, as far as the client knows.
+    /// Handles the loss of the connection, and schedules a reconnect unless the client has finished.
     pub fn lost(&mut self, around: &mut Around<'_>) {
         let Some(mut line) = self.line.take() else { return };
         self.failover = line.wire.take_failover_state();
@@ -337,7 +337,7 @@ impl Person {
         }
         let done = match &self.role {
             Role::Consume(consumer) => consumer.surveyed,
-            // It comes back under another name, if the script says so.
+            // A script reconnects explicitly, as a new client.
             Role::Script(_) => true,
             Role::Produce(_)
             | Role::Annoy(_)
@@ -351,7 +351,7 @@ impl Person {
             | Role::Subscribe(_) => false,
         };
         if self.stage == Stage::Leaving || done {
-            // Whoever closed in order has done so; others have nothing left either.
+            // No work remains, whether or not the connection closed gracefully.
             self.stage = Stage::Gone;
         } else {
             let wait = if line.closing { self.draw.range(500, 60_000) } else { self.draw.range(1_000, 120_000) };
@@ -370,7 +370,7 @@ impl Person {
         let mut has_event = false;
         loop {
             let next = line.wire.next(&mut bytes, around.now_ms());
-            // Only a client that violates the protocol may be told so.
+            // A protocol error is expected only by the client that violates the protocol.
             if let Some(failure) = next.as_ref().err().filter(|_| !matches!(self.role, Role::Annoy(_))) {
                 around.wrong.push(format!("{}: {failure}", self.name));
             }
@@ -394,7 +394,8 @@ impl Person {
         }
     }
 
-    /// Does what is due, which can add output. After an error, the host must close the socket and call [`Person::lost`].
+    /// Does what is due, which can add output. After an error, the host must close the socket and call
+    /// [`Person::lost`].
     pub fn act(&mut self, around: &mut Around<'_>) -> Result<(), Lost> {
         if self.asleep_until > around.now_us {
             return Ok(());
@@ -430,12 +431,12 @@ impl Person {
         .map(|()| true)
     }
 
-    /// Returns whether it picks a broker for each connection.
+    /// Returns whether the client picks a broker for each connection.
     pub fn roams(&self) -> bool {
         matches!(&self.role, Role::Consume(consumer) if consumer.roams)
     }
 
-    /// Whether its history says that it reads.
+    /// Returns whether the client records ticks, which show in the history that it is reading.
     fn ticks(&self) -> bool {
         match &self.role {
             Role::Consume(_) | Role::Transact(_) | Role::Manage(_) | Role::Help(_) => true,
@@ -459,7 +460,7 @@ impl Person {
         }
     }
 
-    /// When it has something to do if nothing else happens.
+    /// Returns when the client must next act if no input arrives.
     pub fn next_at(&self, now_us: u64) -> Option<u64> {
         if self.stage == Stage::Gone {
             return None;
@@ -487,11 +488,11 @@ impl Person {
             Role::Subscribe(_) => None,
             Role::Script(_) => None,
         };
-        // What is due has been done, or waits for something to come.
+        // Work that is already due has been done or is waiting for input.
         [timer, own, tick].into_iter().flatten().filter(|at| *at > now_us).min()
     }
 
-    /// What it is at, in a few words.
+    /// Returns a short description of the client's state.
     pub fn state(&self) -> String {
         let line = match &self.line {
             None => format!("connects at {:?}", self.connects_at),
@@ -519,7 +520,7 @@ impl Person {
         )
     }
 
-    /// What it waits for: confirms, or ends of deliveries.
+    /// Returns the number of outstanding sends, deliveries and transactions.
     pub fn in_flight(&self) -> u64 {
         match &self.role {
             Role::Produce(producer) => producer.unconfirmed(),
@@ -537,7 +538,7 @@ impl Person {
         }
     }
 
-    /// Whether it has done what it is for; a consumer never knows.
+    /// Returns whether the client has finished its work. Always true for open-ended roles, such as consumers.
     pub fn is_done(&self) -> bool {
         match &self.role {
             Role::Produce(producer) => producer.is_done(),

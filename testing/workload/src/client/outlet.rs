@@ -1,4 +1,4 @@
-//! One producing link over all its lives: what it has sent, what is confirmed, what of it is recorded when.
+//! A producer link across reattaches: its sends, their confirms, and when each is recorded.
 
 use super::controller::Tx;
 use super::{Around, Line, Lost, Queue};
@@ -15,15 +15,15 @@ pub struct Out {
     queue: Queue,
     habits: Habits,
     window: usize,
-    /// What it sends belongs to this transaction.
+    /// The transaction in which messages are sent.
     pub(super) tx: Option<Tx>,
     pub(super) link: Option<u64>,
     protocol: Protocol,
-    /// The number of this life.
+    /// The producer number of the current attachment in the history.
     producer: u32,
     next: u64,
     until: u64,
-    /// Sent and without an answer, by ascending number; `true`: there is one.
+    /// The window of unconfirmed sends in ascending order: the sequence number, and whether its outcome has arrived.
     unconfirmed: VecDeque<(u64, bool)>,
     waiting: u64,
     /// A message is only partly in the output.
@@ -31,20 +31,20 @@ pub struct Out {
     numbers: Option<Box<Numbers>>,
 }
 
-/// Of a link whose messages have numbers, or duplicate ids, and are sent again in its next life: that life is the same to the history, and
-/// so are they.
+/// The state of a link that resends after reattaching, deduplicated by sequence number or duplicate id. The link and
+/// its messages keep their identities in the history.
 struct Numbers {
     numbering: Numbering,
-    /// The broker is told no numbers; each message has its name as duplicate id.
+    /// Each message carries its id as a duplicate id, and the broker gets no sequence numbers.
     ids: bool,
-    /// What each message without an answer is, and whether it was sent in an earlier life.
+    /// The shape of each unconfirmed message, and whether it was sent on an earlier attachment.
     shapes: BTreeMap<u64, (Shape, bool)>,
-    /// What is to be sent again, ascending.
+    /// The sequence numbers to resend, in ascending order.
     again: VecDeque<u64>,
 }
 
 impl Out {
-    /// Returns a link that sends so many `messages`, of which at most `window` are unconfirmed.
+    /// Returns a link that sends `messages` messages, of which at most `window` are unconfirmed.
     pub fn new(queue: Queue, habits: Habits, window: usize, messages: u64) -> Out {
         let unconfirmed = VecDeque::new();
         Out {
@@ -64,13 +64,13 @@ impl Out {
         }
     }
 
-    /// Its messages have numbers, all of them wait for a confirm and outlive the process: what is sent again keeps its order.
-    /// Only AMQP has numbers, so over other protocols nothing is sent again.
+    /// Enables resending with sequence numbers. All messages are then persistent and sent unsettled, and resends keep
+    /// their order. Only AMQP has sequence numbers, so nothing is resent over other protocols.
     pub fn numbered(self, producer: [u8; 16]) -> Out {
         self.known(producer, false)
     }
 
-    /// The same with duplicate ids, as clients of others have them.
+    /// Enables resending like [`Out::numbered`], but with the duplicate ids that third-party clients use.
     pub fn identified(self) -> Out {
         self.known([0; 16], true)
     }
@@ -82,7 +82,7 @@ impl Out {
         self
     }
 
-    /// What the broker is told of numbers.
+    /// Returns the numbering to send to the broker, if any.
     fn numbering(&self) -> Option<&Numbering> {
         self.numbers.as_ref().filter(|numbers| !numbers.ids).map(|numbers| &numbers.numbering)
     }
@@ -96,7 +96,7 @@ impl Out {
         line.wire.open_sender(link, &self.queue.name, self.numbering())
     }
 
-    /// Sends what may go, but at most `most` messages. Returns how many it has sent.
+    /// Sends up to `limit` messages, as the window and credit allow. Returns the number sent.
     pub(super) fn send(
         &mut self,
         line: &mut Line,
@@ -123,7 +123,7 @@ impl Out {
         Ok(sent)
     }
 
-    /// Sends one message of this shape. False: not now.
+    /// Sends one message of this shape. Returns false if the link cannot send yet.
     pub(super) fn send_one(&mut self, line: &mut Line, shape: Shape, around: &mut Around<'_>) -> Result<bool, Lost> {
         self.push(line)?;
         let can_send = self.can_send(line);
@@ -208,7 +208,8 @@ impl Out {
             numbers.numbering.done(sequence);
             again = numbers.shapes.remove(&sequence).is_some_and(|(_, again)| again);
         }
-        // These refusals do not say whether the first copy was stored. OpenWire and STOMP have no conditions to tell.
+        // These rejections leave open whether the first copy was stored. OpenWire and STOMP have no error conditions to
+        // distinguish them.
         let leaves_doubt = self.protocol != Protocol::Amqp || [DEDUP_LOST, "amqp:resource-deleted"].contains(&reason);
         let event = match decision {
             Decision::Accepted | Decision::Transactional => Event::SentOk { message },
@@ -218,7 +219,7 @@ impl Out {
         around.put(&event);
     }
 
-    /// The link is gone: nobody knows what became of what has no answer.
+    /// Handles the loss of the link, recording the outcome of each unconfirmed send as unknown.
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let Some(numbers) = &mut self.numbers {
             numbers.again = numbers.numbering.unconfirmed().collect();
@@ -238,22 +239,22 @@ impl Out {
         self.waiting
     }
 
-    /// The number that this life of the link has in the history.
+    /// Returns the producer number of the current attachment in the history.
     pub(super) fn producer(&self) -> u32 {
         self.producer
     }
 
-    /// There is more to send.
+    /// Adds to the number of messages to send.
     pub(super) fn more(&mut self, messages: u64) {
         self.until = self.until.max(self.next) + messages;
     }
 
-    /// Only what is owed a resend is left to send.
+    /// Stops sending new messages. Pending resends continue.
     pub(super) fn wind_down(&mut self) {
         self.until = self.next;
     }
 
-    /// No message is half sent.
+    /// Returns whether no message is partly sent.
     pub(super) fn is_whole(&self) -> bool {
         !self.is_partial
     }

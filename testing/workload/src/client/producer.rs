@@ -1,20 +1,21 @@
-//! A producing client: sends on its links as fast as its pace, windows and credit allow, and ends them in order now and then.
+//! A producing client. It sends as fast as its rate, windows and credit allow, and occasionally closes its connection
+//! gracefully.
 
 use super::outlet::Out;
 use super::{Around, Line, Lost};
 use crate::connection::Event;
 use crate::draw::Draw;
 
-/// See the module.
+/// A client that sends bursts of messages on one or more links.
 pub struct Producer {
     outs: Vec<Out>,
     draw: Draw,
-    /// Messages for each link in a burst, and µs between two.
+    /// The approximate number of messages per link in a burst. Bursts are about `beat_us` apart.
     burst: u64,
     beat_us: u64,
     left: u64,
     next_beat: u64,
-    /// When it closes its connection in order, and comes back.
+    /// When to close the connection gracefully and reconnect.
     mischief_at: u64,
     mischief_every: u64,
 }
@@ -79,7 +80,7 @@ impl Producer {
         (!self.outs.iter().all(Out::is_sent)).then_some(self.next_beat)
     }
 
-    /// There is more to send on each link.
+    /// Adds to the number of messages to send on each link.
     pub fn more(&mut self, messages: u64) {
         self.outs.iter_mut().for_each(|out| out.more(messages));
     }

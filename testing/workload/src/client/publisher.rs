@@ -14,7 +14,7 @@ use std::ops::Range;
 
 const LINK: u64 = 0;
 
-/// The first sequence number of the messages whose outcome says nothing: probes, and those in a transaction.
+/// The first sequence number of the messages whose outcome is ignored: probes, and those in a transaction.
 const UNJUDGED: u64 = 1 << 32;
 
 const PROBE_EVERY_US: u64 = 50_000;
@@ -46,7 +46,7 @@ pub struct Publisher {
     next_at: u64,
     /// The link's number for the oracle.
     link: Option<u32>,
-    /// How many messages with an unjudged outcome it has sent.
+    /// The number of ids allocated for messages whose outcome is ignored.
     unjudged: u64,
     controller: Controller,
     step: Step,

@@ -1,6 +1,7 @@
 //! A client that owns a temporary destination, and sends to those of others through a link without an address.
 //!
-//! Such messages may be lost with their destination, so they stay out of the history. None may arrive twice or at another address.
+//! Such messages may be lost with their destination, so they stay out of the history. None may arrive twice or at
+//! another address.
 
 use super::{Around, Line, Lost};
 use crate::connection::{Connection, Event};
@@ -17,7 +18,7 @@ pub(super) const INPUT: u64 = 0;
 /// The link without an address.
 pub(super) const RELAY: u64 = 1;
 
-/// What all repliers of a world know.
+/// The state shared by all repliers of a run.
 #[derive(Default)]
 pub struct ReplyLog {
     /// All addresses so far, including those that have ended.

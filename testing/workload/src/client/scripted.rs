@@ -1,4 +1,4 @@
-//! A client that does what a script tells it, one order after the other, and nothing by itself. It writes the same books as the others.
+//! A client that acts only on the commands of a script. It records the same history as other clients.
 
 use super::controller::{TOKEN, Tx};
 use super::desk::{Desk, Identity, Question};
@@ -12,92 +12,92 @@ use packhorse_client_core::{Commits, Decision, Verdict};
 use packhorse_history::Event;
 use std::collections::{BTreeMap, VecDeque};
 
-/// One thing to do.
+/// A command from a script.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "links are named by their position, and the variants explain the other fields")]
 pub enum Order {
-    /// A producing link.
+    /// Attaches a producing link.
     Produce(Queue),
-    /// A consuming link: with its first credit, and whether it wants answers to ends of deliveries.
+    /// Attaches a consuming link with this initial credit. With `careful`, the broker confirms settlements.
     Consume { queue: Queue, purpose: Use, credit: u32, careful: bool, terms: Option<Terms> },
-    /// A browsing link.
+    /// Attaches a browsing link.
     Browse(Queue),
-    /// A message, as soon as there is credit for it, in a transaction or in none.
+    /// Sends a message as soon as there is credit, optionally in a transaction.
     Send { out: usize, shape: Shape, tx: Option<Tx> },
-    /// Something that is no message, in a transaction; what becomes of it is not looked at.
+    /// Sends a malformed message in a transaction, and ignores its outcome.
     Spoil { out: usize, tx: Tx },
-    /// This is the credit from now on.
+    /// Sets a link's credit.
     Grant { input: usize, credit: u32 },
-    /// A delivery ends so; if it is accepted, in a transaction or in none.
+    /// Settles a delivery. If `tx` is set, an accept is always part of that transaction.
     Decide { input: usize, delivery: u32, verdict: Verdict<'static>, tx: Option<Tx> },
-    /// A word on a delivery that the engine would not say: it is over, or was never there.
+    /// Bypasses the engine to settle a delivery that is already settled or never existed.
     Claim { delivery: u32, accept: bool, tx: Option<Tx> },
-    /// A link to the coordinator.
+    /// Attaches a coordinator link.
     Control,
-    /// A question there, when the one before is answered.
+    /// Sends a request to the coordinator once the previous one has been answered.
     Ask { control: usize, question: Question },
-    /// The link ends in order while deliveries may be on their way.
+    /// Detaches a link gracefully while deliveries may be in flight.
     Detach { input: usize },
-    /// The session ends in order, with all its links.
+    /// Ends the session and all its links gracefully.
     EndSession,
-    /// The connection closes in order.
+    /// Closes the connection gracefully.
     Close,
 }
 
 /// A delivery as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
-    /// The producing link that it came in on: links count from 1 in the order of their attaching, over the whole world.
+    /// The link that produced the message. Links are numbered from 1 in attach order, across the whole run.
     pub producer: u32,
-    /// Its number among the messages of that link, from 0.
+    /// The sequence number on that link, from 0.
     pub number: u64,
-    /// How often it was delivered before.
+    /// The number of earlier deliveries.
     pub deliveries: u32,
-    /// The body is its sender's.
+    /// The body is intact.
     pub whole: bool,
-    /// Of a dead letter: why it is one.
+    /// The dead-letter reason, if any.
     pub reason: Option<String>,
-    /// The broker has answered the end of the delivery.
+    /// The broker has confirmed the settlement.
     pub answered: bool,
     /// The delivery's number in its session.
     pub delivery: u32,
 }
 
-/// See the module.
+/// A client that executes a script's commands in order and keeps their results.
 #[derive(Default)]
 pub struct Scripted {
     outs: Vec<Out>,
     ins: Vec<In>,
-    /// What it has yet to do.
+    /// The commands left to execute.
     pub orders: VecDeque<Order>,
-    /// By consuming link: what came, in order.
+    /// The deliveries of each consuming link, in order.
     pub got: Vec<Vec<Got>>,
-    /// By producing link: what the broker said of each message.
+    /// The outcomes of each producing link, by sequence number.
     pub outcomes: Vec<BTreeMap<u64, Decision>>,
-    /// By browsing link: what it was shown, in order.
+    /// The messages seen by each browsing link.
     pub shown: Vec<Shown>,
     /// Links to the coordinator.
     pub desks: Vec<Desk>,
-    /// What its `open` says of its commits.
+    /// The named-commit state to announce in the `open` frame.
     pub commits: Option<Commits>,
     broker: Option<[u8; 16]>,
     dice: Option<crate::draw::Draw>,
 }
 
-/// What a browsing link has seen: by producing link and number.
+/// The messages seen by a browsing link.
 pub struct Shown {
-    /// In order.
+    /// The producer and sequence number of each message, in order of arrival.
     pub seen: Vec<(u32, u64)>,
     consumer: u32,
 }
 
 impl Scripted {
-    /// Returns a client without orders.
+    /// Returns a client with no commands queued.
     pub fn new(dice: crate::draw::Draw, commits: Option<Commits>) -> Scripted {
         Scripted { dice: Some(dice), commits, ..Scripted::default() }
     }
 
-    /// The number that a producing link has in the history.
+    /// Returns the number of a producing link in the history.
     pub fn producer(&self, out: usize) -> Option<u32> {
         self.outs.get(out).map(Out::producer)
     }
@@ -196,7 +196,7 @@ impl Scripted {
         Ok(())
     }
 
-    /// False: not yet.
+    /// Executes a command. Returns false if it must be retried later.
     fn obey(&mut self, order: Order, line: &mut Line, around: &mut Around<'_>) -> Result<bool, Lost> {
         if !line.wire.is_open() {
             return Ok(false);
@@ -260,7 +260,7 @@ impl Scripted {
                 self.ins.iter_mut().for_each(|input| input.ends(true, around));
                 self.outs.iter_mut().for_each(|out| out.lost(around));
                 line.amqp().end_session()?;
-                // Orders wait for a session.
+                // Later commands need a session.
                 line.amqp().begin_session()?;
             }
             Order::Close => {
@@ -279,7 +279,7 @@ impl Scripted {
         self.orders.clear();
     }
 
-    /// Whether it consumes: then its clock is part of the history.
+    /// Returns whether the client has a consuming link, in which case it records ticks.
     pub(super) fn consumes(&self) -> bool {
         !self.ins.is_empty()
     }
@@ -288,7 +288,7 @@ impl Scripted {
         self.outs.iter().map(Out::unconfirmed).sum::<u64>() + self.ins.iter().map(In::open).sum::<u64>()
     }
 
-    /// Nothing is left to say, and every message sent and delivery ended has its answer.
+    /// Returns whether all commands have run and no send, settlement or request awaits a response.
     pub fn is_answered(&self) -> bool {
         self.orders.is_empty()
             && self.outs.iter().all(|o| o.unconfirmed() == 0)
@@ -297,14 +297,14 @@ impl Scripted {
     }
 }
 
-/// Numbers of consuming links begin here.
+/// The first link number for consuming links.
 const INS: u64 = 1 << 32;
 
-/// And of these, those of browsing links.
+/// The offset of browsing links within the numbers of consuming links.
 const BROWSERS: u64 = 1 << 31;
 
-/// Credit of a browsing link, at all times.
+/// The credit of a browsing link, restored after each delivery.
 const SHOWN: u32 = 1_000;
 
-/// The number of everything that is no message.
+/// The sequence number of every malformed message.
 const SPOILED: u64 = u64::MAX;

@@ -1,4 +1,4 @@
-//! A client that acknowledges everything in one subscription, and tells the oracle of topics.
+//! A client that acknowledges every delivery of one subscription and reports it to the topic oracle.
 
 use super::{Around, Line, Lost};
 use crate::connection::{Event, Receiver};

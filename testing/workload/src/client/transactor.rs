@@ -1,5 +1,5 @@
-//! A client with local transactions: consumes, sends on to several queues, and commits or rolls back what it did as one. Its connection
-//! dies at every step; of a commit whose answer was lost it asks what became of it, if it had given it a name.
+//! A client that consumes and sends to several queues in local transactions, which it commits or rolls back. It can
+//! drop its connection at any step. If the response to a named commit is lost, it queries the outcome.
 
 use super::controller::{self, Controller, Said, Tx};
 use super::intake::Returned;
@@ -12,49 +12,49 @@ use packhorse_client_core::codec::Discharge;
 use packhorse_client_core::transaction::{Request, TxCommit, TxOutcome, TxStatus};
 use packhorse_history::Event;
 
-/// Percent of steps at which the connection dies, by the client's hand.
+/// The probability that the client drops its connection at a step.
 const DEATHS: u64 = 3;
 
-/// What it is at.
+/// The client's progress through a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Idle,
     Declaring,
-    /// So many steps are left.
+    /// Holds the number of remaining steps.
     Working(u64),
-    /// It has been asked for; under this number, if it has a name.
+    /// A commit is in flight. Holds its number if it is a named commit.
     Committing(Option<u64>),
     RollingBack,
-    /// What became of this commit.
+    /// A query for the outcome of a commit is in flight.
     Asking,
 }
 
-/// See the module.
+/// A client that runs local transactions, one at a time.
 pub struct Transactor {
     work: Work,
     controller: Controller,
     draw: Draw,
     host: usize,
-    /// Transactions that are still to be.
+    /// The number of transactions left to start.
     left: u64,
     state: State,
     /// The number of the transaction in the history.
     tx: u64,
-    /// When it does something.
+    /// The time of the next step.
     next_at: u64,
     beat_us: u64,
-    /// Its session over all connections, and the number of its next commit.
+    /// The session id for named commits, kept across connections. `counter` is the number of the next commit.
     session: [u8; 16],
     counter: u64,
     broker: Option<[u8; 16]>,
-    /// What was given back or rejected in the transaction whose commit it waits for.
+    /// The deliveries that were released, modified or rejected in the transaction being committed.
     returned: Vec<Returned>,
-    /// Commits without an answer: transaction, number.
+    /// The transaction number and commit number of each named commit whose response was lost.
     unknown: Vec<(u64, u64)>,
 }
 
 impl Transactor {
-    /// Returns a client that runs so many `transactions`, with a step about every `beat_us`.
+    /// Returns a client that runs `transactions` transactions, with a step about every `beat_us`.
     pub fn new(work: Work, host: usize, mut draw: Draw, transactions: u64, beat_us: u64) -> Transactor {
         let mut session = [0; 16];
         session[..8].copy_from_slice(&draw.number().to_be_bytes());
@@ -77,7 +77,7 @@ impl Transactor {
         }
     }
 
-    /// What its `open` says of its commits.
+    /// Returns the named-commit state to announce in the `open` frame.
     pub(super) fn commits(&self) -> Commits {
         Commits { session: self.session, next: self.counter }
     }
@@ -109,7 +109,7 @@ impl Transactor {
                 self.work.enter(Some(&Tx { number: tx, id }));
                 self.state = State::Working(self.draw.range(0, 6));
             }
-            // The broker's limits.
+            // The broker may refuse a declare because of its limits.
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
@@ -199,7 +199,7 @@ impl Transactor {
                     }
                 }
                 self.work.enter(None);
-                // What it asked for may arrive all the same.
+                // The request may still reach the broker after this crash.
                 if !leaving && self.draw.chance(8) { Err("its client dies".into()) } else { Ok(()) }
             }
             70..=91 => {
@@ -211,7 +211,7 @@ impl Transactor {
                 Ok(())
             }
             92..=95 => {
-                // The end of everything is a rollback.
+                // Closing the connection rolls the transaction back.
                 drop(self.work.returned());
                 self.state = State::Idle;
                 self.work.enter(None);
@@ -237,7 +237,7 @@ impl Transactor {
         busy.then_some(self.next_at)
     }
 
-    /// There are more to be.
+    /// Adds to the number of transactions to run.
     pub fn more(&mut self, transactions: u64) {
         self.left += transactions;
     }
@@ -246,7 +246,7 @@ impl Transactor {
         self.left = 0;
     }
 
-    /// What waits for an answer.
+    /// Returns the number of outstanding sends and deliveries, plus one unless the client is idle.
     pub(super) fn open(&self) -> u64 {
         self.work.open() + u64::from(self.state != State::Idle)
     }

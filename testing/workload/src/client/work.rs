@@ -1,5 +1,5 @@
-//! Links of a client that works in transactions: what it sends goes to several queues, what it receives is acknowledged in the same
-//! transaction. Messages that it holds between two transactions it keeps for the next one.
+//! The links of a transactional client. It sends to several queues and acknowledges deliveries in the same transaction.
+//! Deliveries held between transactions are kept for the next one.
 
 use super::controller::{Controller, Tx};
 use super::intake::{In, Returned, Standing};
@@ -8,10 +8,10 @@ use super::{Around, Line, Lost};
 use crate::connection::Event;
 use crate::draw::Draw;
 
-/// Tokens of consuming links begin here.
+/// The first link number for consuming links.
 const INS: u64 = 100;
 
-/// See the module.
+/// The producing and consuming links of a client, and their current transaction.
 pub struct Work {
     outs: Vec<Out>,
     ins: Vec<In>,
@@ -25,7 +25,7 @@ impl Work {
         Work { outs, ins, tx: None }
     }
 
-    /// Attaches what is not there.
+    /// Attaches the links that are not attached.
     pub(super) fn attach(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
         for (link, out) in self.outs.iter_mut().enumerate().filter(|(_, out)| out.link.is_none()) {
             out.attach(line, link as u64, around)?;
@@ -36,7 +36,7 @@ impl Work {
         Ok(())
     }
 
-    /// What concerns its links.
+    /// Handles an event that affects these links.
     pub(super) fn on(&mut self, event: Event, draw: &mut Draw, around: &mut Around<'_>) -> Result<(), Lost> {
         if let Some(input) = event.link().and_then(|link| self.ins.get_mut(link.checked_sub(INS)? as usize)) {
             return input.on(event, draw, around);
@@ -59,30 +59,30 @@ impl Work {
         Ok(())
     }
 
-    /// From now on in this transaction, or in none.
+    /// Sets or clears the transaction for subsequent sends and settlements.
     pub(super) fn enter(&mut self, tx: Option<&Tx>) {
         self.outs.iter_mut().for_each(|out| out.tx = tx.cloned());
         self.ins.iter_mut().for_each(|input| input.tx = tx.cloned());
         self.tx = tx.cloned();
     }
 
-    /// It ends its work in a branch: who decides that, and when, is open.
+    /// Leaves the current branch, which any connection may then complete at any time.
     pub(super) fn leaves(&mut self, around: &mut Around<'_>) {
         self.returned().iter().for_each(|one| one.may_happen(around));
         self.enter(None);
     }
 
-    /// What was given back or rejected in the transaction, which is about to end.
+    /// Takes the deliveries that were released, modified or rejected in the transaction that is about to end.
     pub(super) fn returned(&mut self) -> Vec<Returned> {
         self.ins.iter_mut().flat_map(|input| std::mem::take(&mut input.returned)).collect()
     }
 
-    /// What the broker calls the transaction.
+    /// Returns the broker's id for the current transaction.
     pub(super) fn tx_id(&self) -> Vec<u8> {
         self.tx.as_ref().map_or_else(Vec::new, |tx| tx.id.clone())
     }
 
-    /// Does something, by the dice: sends a few messages, acknowledges a few deliveries.
+    /// Randomly sends a few messages and settles a few deliveries.
     pub(super) fn step(&mut self, line: &mut Line, draw: &mut Draw, around: &mut Around<'_>) -> Result<(), Lost> {
         if draw.chance(70) && !self.outs.is_empty() {
             let (at, most) = (draw.below(self.outs.len()), draw.range(1, 5));
@@ -98,7 +98,7 @@ impl Work {
         Ok(())
     }
 
-    /// Gives credit, and goes on with messages that are under way.
+    /// Renews credit and continues partly sent messages.
     pub(super) fn go_on(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
         for input in self.ins.iter_mut().filter(|input| input.standing == Standing::Up) {
             input.grant(line, around)?;
@@ -106,8 +106,8 @@ impl Work {
         self.outs.iter_mut().try_for_each(|out| out.push(line))
     }
 
-    /// What each client does before a step of its own. False: none is due, because an answer is missing, or because it is `done` and
-    /// leaves.
+    /// Services the links and returns whether the client can take a step. It cannot while the controller is unable to
+    /// send a request, or if it is `done`, in which case this advances its shutdown.
     pub(super) fn is_free(
         &mut self,
         controller: &Controller,
@@ -128,12 +128,13 @@ impl Work {
         Ok(!done)
     }
 
-    /// No message is half sent.
+    /// Returns whether no message is partly sent.
     pub(super) fn is_whole(&self) -> bool {
         self.outs.iter().all(Out::is_whole)
     }
 
-    /// Ends everything in order, a step at a time: what it holds goes back. True: nothing is there any more.
+    /// Advances the graceful shutdown of the links, which returns held deliveries to their queues. Returns whether it
+    /// is complete.
     pub(super) fn leave(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<bool, Lost> {
         for input in &mut self.ins {
             match input.standing {
@@ -149,7 +150,7 @@ impl Work {
         Ok(gone)
     }
 
-    /// The connection is closed by the client, in order, with everything open.
+    /// Closes the connection gracefully without first settling or detaching.
     pub(super) fn close(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
         self.outs.iter_mut().for_each(|out| out.lost(around));
         self.ins.iter_mut().for_each(|input| input.ends(true, around));
@@ -166,7 +167,7 @@ impl Work {
         }
     }
 
-    /// Messages without an answer, deliveries without an end.
+    /// Returns the number of unconfirmed sends and outstanding deliveries.
     pub(super) fn open(&self) -> u64 {
         self.outs.iter().map(Out::unconfirmed).sum::<u64>() + self.ins.iter().map(In::open).sum::<u64>()
     }

@@ -62,7 +62,7 @@ impl Amqp {
         self.session.take().map_or(Ok(()), |session| self.client.end(session).map_err(misuse))
     }
 
-    /// Settles a delivery of the first session behind the engine's back, even one that is settled or never existed.
+    /// Bypasses the engine to settle a delivery of the first session, even one that is settled or never existed.
     pub fn claim(&mut self, delivery: u32, outcome: Outcome<'_>, tx: Option<&[u8]>, settled: bool) {
         let state = match (tx, outcome) {
             (Some(txn_id), _) => DeliveryState::Transactional(TransactionalState { txn_id, outcome: Some(outcome) }),

@@ -107,8 +107,8 @@ fn producer_id(connection: &str, value: u64) -> ProducerId<'_> {
     ProducerId { connection_id: connection.into(), session_id: SESSION, value: value as i64 }
 }
 
-/// The library applies no limit on arrival to a message with the property `redeliveryDelay`. The model ignores a delay of
-/// zero, which would hide a delivery count that restarts have raised.
+/// The library applies no limit on arrival to a message with the property `redeliveryDelay`. The model ignores a delay
+/// of zero, which would hide a delivery count that restarts have raised.
 fn is_retried_by_broker(message: &Message<'_>) -> bool {
     let delay = message.properties().ok().and_then(|properties| properties.get("redeliveryDelay")?.as_integer());
     delay.is_some_and(|ms| ms > 0)

@@ -18,8 +18,8 @@ pub(super) struct Identity {
     sequence: i64,
 }
 
-/// The messages that a `failover:` client has consumed, by destination. The library's `ConnectionAudit` also lists those in
-/// its buffers, but removes them whenever they can be delivered again.
+/// The messages that a `failover:` client has consumed, by destination. The library's `ConnectionAudit` also lists
+/// those in its buffers, but removes them whenever they can be delivered again.
 pub(super) type Audit = BTreeMap<String, BTreeSet<Identity>>;
 
 /// A delivery that the broker still holds for the consumer.
@@ -166,7 +166,8 @@ impl Consumer {
         }
     }
 
-    /// Counts a local redelivery. Returns the delivery, and whether the library reports that, which it does not the first time.
+    /// Counts a local redelivery. Returns the delivery, and whether the library reports that, which it does not the
+    /// first time.
     pub(super) fn roll_back(&mut self, number: u32) -> Option<(Delivery, bool)> {
         let unsettled = self.unsettled.get_mut(&number)?;
         unsettled.redeliveries += 1;
