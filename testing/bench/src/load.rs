@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// See the module. Ends with us: its standard input closes.
+/// A `packhorse bench` child driven over stdin and stdout. It exits with this process, because its stdin closes.
 pub(crate) struct Load {
     who: &'static str,
     child: Child,

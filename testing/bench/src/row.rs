@@ -62,7 +62,7 @@ pub(crate) const FIGURES: &[&str] = &[
     "confirm_p50_over_raw",
 ];
 
-/// See the module.
+/// One measurement, stored as a CSV line: its named statistics and whether it is valid.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Row {
     pub(crate) round: u32,

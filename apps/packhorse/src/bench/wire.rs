@@ -21,7 +21,7 @@ pub(super) const OUTPUT_BYTES: usize = 256 << 10;
 /// Pieces of output handed to one call.
 const PIECES: usize = 64;
 
-/// See the module. The socket itself blocks; each call says whether it wants to wait.
+/// A client connection that shares its thread with others. The socket is blocking; each call chooses whether to wait.
 pub(super) struct Wire {
     pub(super) client: Client,
     socket: Socket,

@@ -18,7 +18,7 @@ const BEFORE_OUTPUT: &[(Kind, &str)] = &[
 const AFTER_OUTPUT: &[(Kind, &str)] =
     &[(Kind::Leave, "lane.src.after_send"), (Kind::Arrive, "lane.dst.after_confirm_sent")];
 
-/// See the module.
+/// A shard wrapper that evaluates failpoints between turns.
 pub(crate) struct WatchedMachine<S: Store> {
     shard: Shard<WatchedStore<S>>,
     seen: Seen,

@@ -85,7 +85,7 @@ pub(super) fn points(table: &[(Kind, &'static str)], kinds: &BTreeSet<Kind>) -> 
 /// The operations that became durable in this turn. A redelivery counts when it is submitted instead.
 pub(crate) type Seen = Rc<RefCell<BTreeSet<Kind>>>;
 
-/// See the module.
+/// A store wrapper that evaluates the failpoints for a batch's operations on submission and on completion.
 pub(crate) struct WatchedStore<S> {
     inner: S,
     seen: Seen,

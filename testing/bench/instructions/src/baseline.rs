@@ -6,7 +6,7 @@ use std::fmt;
 const HEAD: &str =
     "# Instructions a message, release build. `cargo xtask bench instructions --update` writes this file.\n";
 
-/// See the module.
+/// The reference instruction counts by name, stored in the repository as `NAME COUNT` lines.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Baseline {
     counts: BTreeMap<String, u64>,

@@ -100,7 +100,7 @@ struct Slot {
     at_ns: u64,
 }
 
-/// See the module.
+/// Moves messages from one queue of a pair to the other, optionally in local transactions or XA branches.
 pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) links: Links,

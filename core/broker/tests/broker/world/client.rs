@@ -150,7 +150,7 @@ impl Default for ReceiverTerms<'_> {
     }
 }
 
-/// See the module.
+/// A test client that logs its events, sends queued messages as credit allows, and settles only on request.
 pub(crate) struct Client {
     pub(crate) pipe: usize,
     pub(crate) engine: Connection,

@@ -155,7 +155,7 @@ fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World
     world.finish();
 }
 
-/// See the module.
+/// An in-memory test environment of shards, store, pipes, clients and clock, advanced by [`World::run`].
 pub(crate) struct World {
     pub(crate) kind: Kind,
     config: Config,

@@ -14,7 +14,7 @@ use packhorse_amqp10::transaction::Request;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct P(pub(crate) usize);
 
-/// See the module.
+/// A raw AMQP peer that writes the frames a test specifies and summarizes each received frame as text.
 pub(crate) struct Peer {
     pub(crate) pipe: usize,
     writing: Vec<u8>,
