@@ -14,7 +14,7 @@ const ADDED: &str = "x-opt-sim-";
 
 /// The changes that a consumer requested when it returned a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct Modification {
     /// The delivery counts as a failed attempt.
     pub(crate) failed: bool,
     /// The number of the added annotation.
@@ -23,7 +23,7 @@ pub(crate) struct Said {
 
 /// The expected metadata of one message. Times are those of the broker's confirmations, in nanoseconds.
 #[derive(Debug, Default)]
-struct Known {
+struct Expected {
     added: Vec<(u64, u32)>,
     /// The time and queue of each failed attempt.
     failed: Vec<(u64, String)>,
@@ -31,13 +31,13 @@ struct Known {
     rejected: bool,
     has_ttl: bool,
     /// The time and queue of a committed rejection.
-    gone: Option<(u64, String)>,
+    committed_rejection: Option<(u64, String)>,
 }
 
 /// Checks the annotations, failed attempts and dead-letter reasons of delivered messages.
 #[derive(Debug, Default)]
 pub struct Contents {
-    known: BTreeMap<MessageId, Known>,
+    expected: BTreeMap<MessageId, Expected>,
     numbers: u32,
     /// The maximum delivery attempts per message, or 0 for no limit.
     pub limit: u32,
@@ -75,73 +75,73 @@ impl Contents {
 
     /// Notes that a message is sent with a time to live.
     pub(crate) fn may_expire(&mut self, message: MessageId) {
-        self.known.entry(message).or_default().has_ttl = true;
+        self.expected.entry(message).or_default().has_ttl = true;
     }
 
     /// Notes that a rejection of the message may take effect.
-    pub(crate) fn rejects(&mut self, message: MessageId) {
-        self.known.entry(message).or_default().rejected = true;
+    pub(crate) fn note_rejection(&mut self, message: MessageId) {
+        self.expected.entry(message).or_default().rejected = true;
     }
 
     /// Notes that the broker has confirmed a rejection in this queue.
-    pub(crate) fn rejected_for_good(&mut self, at_ns: u64, message: MessageId, queue: &str) {
-        self.known.entry(message).or_default().gone = Some((at_ns, queue.to_owned()));
+    pub(crate) fn confirm_rejection(&mut self, at_ns: u64, message: MessageId, queue: &str) {
+        self.expected.entry(message).or_default().committed_rejection = Some((at_ns, queue.to_owned()));
     }
 
     /// Notes that the broker has confirmed the return of a message.
-    pub(crate) fn returned(&mut self, at_ns: u64, message: MessageId, said: Said, queue: &str) {
-        if said == Said::default() {
+    pub(crate) fn confirm_return(&mut self, at_ns: u64, message: MessageId, modification: Modification, queue: &str) {
+        if modification == Modification::default() {
             return;
         }
-        let known = self.known.entry(message).or_default();
-        known.added.extend(said.added.map(|number| (at_ns, number)));
-        if said.failed {
-            known.failed.push((at_ns, queue.to_owned()));
+        let expected = self.expected.entry(message).or_default();
+        expected.added.extend(modification.added.map(|number| (at_ns, number)));
+        if modification.failed {
+            expected.failed.push((at_ns, queue.to_owned()));
         }
     }
 
     /// Checks a delivery, and adds any violations to `wrong`.
-    pub(crate) fn look(&mut self, delivery: &Delivery<'_>) {
+    pub(crate) fn check(&mut self, delivery: &Delivery<'_>) {
         let &Delivery { message, bytes, queue, dead, attached_ns } = delivery;
-        let none = Known::default();
-        let known = self.known.get(&message).unwrap_or(&none);
-        if known.added.is_empty() && known.failed.is_empty() && known.gone.is_none() && !dead {
+        let none = Expected::default();
+        let expected = self.expected.get(&message).unwrap_or(&none);
+        if expected.added.is_empty() && expected.failed.is_empty() && expected.committed_rejection.is_none() && !dead {
             return;
         }
         let Ok(view) = MessageView::parse(bytes, &Limits::default()) else { return };
-        let told = |key: &str| view.message_annotations().and_then(|map| map.get(key));
+        let annotation = |key: &str| view.message_annotations().and_then(|map| map.get(key));
         let mut wrong = Vec::new();
-        for (_, number) in known.added.iter().filter(|(at, _)| *at < attached_ns) {
+        for (_, number) in expected.added.iter().filter(|(at, _)| *at < attached_ns) {
             let name = Contents::name(*number);
-            if told(&name).and_then(|value| value.as_u32()) != Some(*number) {
+            if annotation(&name).and_then(|value| value.as_u32()) != Some(*number) {
                 wrong.push(format!("what was added to it when it was given back, {name}, is not there any more"));
             }
         }
-        let failed = known.failed.iter().filter(|(at, _)| *at < attached_ns).count() as u64;
-        let here = known.failed.iter().filter(|(at, of)| *at < attached_ns && of == queue).count() as u64;
+        let failed = expected.failed.iter().filter(|(at, _)| *at < attached_ns).count() as u64;
+        let here = expected.failed.iter().filter(|(at, of)| *at < attached_ns && of == queue).count() as u64;
         if !dead && self.limit > 0 && here >= u64::from(self.limit) {
             wrong.push(format!("it was given back as failed {here} times, and gets {} attempts", self.limit));
         }
         // An operator may have moved the message back from the dead-letter queue, in which case it has a reason
         // annotation.
-        let again = known.gone.as_ref().is_some_and(|(at, of)| *at < attached_ns && of == queue);
-        if again && !dead && told("x-opt-packhorse-reason").is_none() {
+        let again = expected.committed_rejection.as_ref().is_some_and(|(at, of)| *at < attached_ns && of == queue);
+        if again && !dead && annotation("x-opt-packhorse-reason").is_none() {
             wrong.push("it was rejected in a transaction that was committed, and is there still".to_owned());
         }
         if dead {
-            let reason = told("x-opt-packhorse-reason").and_then(|value| value.as_str()).unwrap_or("none");
+            let reason = annotation("x-opt-packhorse-reason").and_then(|value| value.as_str()).unwrap_or("none");
             // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failed`.
-            let (least, may) = match reason {
-                "rejected" => (failed + 1, known.rejected),
+            let (least, is_allowed) = match reason {
+                "rejected" => (failed + 1, expected.rejected),
                 "delivery-limit" => (failed.max(1), self.limit > 0),
-                "expired" => (0, known.has_ttl),
+                "expired" => (0, expected.has_ttl),
                 "overflow" => (0, true),
                 "refused" => (0, self.peers_refuse),
                 "broker-crash" => (0, self.kills_are_crashes),
                 _ => (0, false),
             };
-            let deliveries = told("x-opt-packhorse-deliveries").and_then(|value| value.as_u32()).map(u64::from);
-            if !may {
+            let deliveries = annotation("x-opt-packhorse-deliveries").and_then(|value| value.as_u32()).map(u64::from);
+            if !is_allowed {
                 wrong.push(format!("it is a dead letter, and its reason cannot be `{reason}`"));
             } else if deliveries.is_none_or(|deliveries| deliveries < least) {
                 wrong.push(format!("its dead letter speaks of {deliveries:?} deliveries, and there were {least}"));

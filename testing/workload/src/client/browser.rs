@@ -1,7 +1,7 @@
 //! A client that browses a queue without consuming. It reattaches periodically, because a link that stays attached sees
 //! only the messages after its position.
 
-use super::{Around, Line, Lost, Queue};
+use super::{Around, ClientConnection, Lost, Queue};
 use crate::Protocol;
 use crate::connection::{self, Receiver};
 use crate::draw::Draw;
@@ -21,45 +21,45 @@ pub struct Browser {
     number: u32,
     /// The time of the next detach or attach.
     next_at: u64,
-    every_us: u64,
-    lives: u64,
+    interval_us: u64,
+    attach_count: u64,
 }
 
 impl Browser {
     /// Returns a browser of `queue`.
     pub fn new(queue: Queue, mut draw: Draw) -> Browser {
-        let every_us = draw.range(20_000, 500_000);
-        Browser { queue, draw, link: None, ending: false, number: 0, next_at: 0, every_us, lives: 0 }
+        let interval_us = draw.range(20_000, 500_000);
+        Browser { queue, draw, link: None, ending: false, number: 0, next_at: 0, interval_us, attach_count: 0 }
     }
 
-    fn wait(&mut self, around: &Around<'_>) {
-        self.next_at = around.now_us + self.draw.range(self.every_us / 2, self.every_us * 2);
+    fn schedule_next_step(&mut self, around: &Around<'_>) {
+        self.next_at = around.now_us + self.draw.range(self.interval_us / 2, self.interval_us * 2);
     }
 
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         event: connection::Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         match event {
-            connection::Event::Delivered(delivery) if !self.ending && !line.closing => {
+            connection::Event::Delivered(delivery) if !self.ending && !conn.closing => {
                 let (message, crc_ok) = around.press.identify(delivery.body());
                 around.put(&Event::Browsed { message, consumer: self.number, crc_ok });
                 // No outcome of a browsed delivery may affect the queue.
                 if !delivery.settled {
                     let verdict = match self.draw.range(0, 4) {
                         0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
-                        1 if line.protocol == Protocol::Amqp => Verdict::Release,
-                        2 if line.protocol == Protocol::Amqp => {
+                        1 if conn.protocol == Protocol::Amqp => Verdict::Release,
+                        2 if conn.protocol == Protocol::Amqp => {
                             Verdict::Modify { failed: true, undeliverable_here: true }
                         }
                         _ => Verdict::Accept,
                     };
-                    line.wire.settle(delivery.link, delivery.number, verdict, None)?;
+                    conn.wire.settle(delivery.link, delivery.number, verdict, None)?;
                 }
-                if line.wire.credit(delivery.link).is_some_and(|credit| credit <= CREDIT / 2) {
-                    line.wire.grant(delivery.link, CREDIT)?;
+                if conn.wire.credit(delivery.link).is_some_and(|credit| credit <= CREDIT / 2) {
+                    conn.wire.grant(delivery.link, CREDIT)?;
                 }
             }
             connection::Event::LinkEnded { .. } if self.ending => self.lost(around),
@@ -72,29 +72,34 @@ impl Browser {
         Ok(())
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
-            return line.close(around);
+            return conn.close(around);
         }
         if around.now_us < self.next_at || self.ending {
             return Ok(());
         }
         if let Some(link) = self.link {
             self.ending = true;
-            return line.wire.close_receiver(link, None);
+            return conn.wire.close_receiver(link, None);
         }
-        self.wait(around);
+        self.schedule_next_step(around);
         self.number = around.books.link();
-        self.lives += 1;
+        self.attach_count += 1;
         around.put(&Event::Browser { consumer: self.number, queue: &self.queue.full });
         let (address, presettled) = (self.queue.name.as_str(), self.draw.chance(50));
         let receiver = Receiver { address, credit: CREDIT, presettled, browses: true, ..Receiver::default() };
-        line.wire.open_receiver(*self.link.insert(self.lives), &receiver)
+        conn.wire.open_receiver(*self.link.insert(self.attach_count), &receiver)
     }
 
     pub(super) fn lost(&mut self, around: &Around<'_>) {
         (self.link, self.ending) = (None, false);
-        self.wait(around);
+        self.schedule_next_step(around);
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! A client's link to the transaction coordinator, and protocol-independent types for its responses.
 
 use super::work::Work;
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::books::host_name;
 use crate::connection;
 use crate::draw::Draw;
@@ -9,7 +9,7 @@ use packhorse_client_core::transaction::{Request, TxOutcome, XaXid};
 use packhorse_history::Event;
 
 /// The link number of a client's first controller.
-pub(super) const TOKEN: u64 = 1_000;
+pub(super) const FIRST_CONTROLLER_LINK: u64 = 1_000;
 
 /// The format id of generated xids.
 const FORMAT: i32 = 1;
@@ -80,38 +80,38 @@ impl Branch {
 #[derive(Debug, Default)]
 pub(super) struct Controller {
     /// The index among the client's controllers.
-    pub(super) nth: u64,
+    pub(super) index: u64,
     is_attached: bool,
-    waits: bool,
+    awaits_response: bool,
 }
 
 impl Controller {
     fn link(&self) -> u64 {
-        TOKEN + self.nth
+        FIRST_CONTROLLER_LINK + self.index
     }
 
-    pub(super) fn attach(&mut self, line: &mut Line, xa: bool) -> Result<(), Lost> {
-        (self.is_attached, self.waits) = (true, false);
-        line.wire.open_coordinator(self.link(), xa)
+    pub(super) fn attach(&mut self, conn: &mut ClientConnection, xa: bool) -> Result<(), Lost> {
+        (self.is_attached, self.awaits_response) = (true, false);
+        conn.wire.open_coordinator(self.link(), xa)
     }
 
     /// Returns whether a request can be sent now.
-    pub(super) fn is_free(&self, line: &Line) -> bool {
-        self.is_attached && !self.waits && line.wire.can_send(self.link())
+    pub(super) fn is_free(&self, conn: &ClientConnection) -> bool {
+        self.is_attached && !self.awaits_response && conn.wire.can_send(self.link())
     }
 
-    pub(super) fn ask(&mut self, line: &mut Line, request: &Request<'_>) -> Result<(), Lost> {
-        self.waits = true;
-        line.wire.request(self.link(), request)
+    pub(super) fn send_request(&mut self, conn: &mut ClientConnection, request: &Request<'_>) -> Result<(), Lost> {
+        self.awaits_response = true;
+        conn.wire.request(self.link(), request)
     }
 
     /// Notes that the request has been answered. Returns whether one was still waiting.
     pub(super) fn on_answer(&mut self) -> bool {
-        std::mem::take(&mut self.waits)
+        std::mem::take(&mut self.awaits_response)
     }
 
     /// Returns the coordinator's answer, and passes any other event on to `work`.
-    pub(super) fn sort(
+    pub(super) fn route_event(
         &mut self,
         event: connection::Event,
         (work, draw): (&mut Work, &mut Draw),
@@ -119,18 +119,18 @@ impl Controller {
     ) -> Result<Option<Said>, Lost> {
         match event {
             connection::Event::Answer { said, .. } => Ok(self.on_answer().then_some(said)),
-            event => work.on(event, draw, around).map(|()| None),
+            event => work.on_event(event, draw, around).map(|()| None),
         }
     }
 
     /// Resets the controller after the connection is lost.
     pub(super) fn lost(&mut self) {
-        (self.is_attached, self.waits) = (false, false);
+        (self.is_attached, self.awaits_response) = (false, false);
     }
 }
 
 /// Records the start of a transaction in the history.
-pub(super) fn begins(tx: u64, branch: Option<&Branch>, host: usize, around: &mut Around<'_>) {
+pub(super) fn record_begin(tx: u64, branch: Option<&Branch>, host: usize, around: &mut Around<'_>) {
     let (xid, broker) = (branch.map(Branch::name), host_name(host));
     around.put(&Event::TxBegin { tx, xid: xid.as_deref(), broker: Some(&broker) });
 }

@@ -1,7 +1,7 @@
 //! The coordinator link of a scripted client, and the requests that a script can send on it.
 
 use super::controller::{self, Branch, Controller, Said, Tx};
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::books::host_name;
 use packhorse_client_core::transaction::{
     Request, TxCommit, TxOutcome, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaRollback, XaStart,
@@ -59,7 +59,7 @@ impl Verb {
         }
     }
 
-    pub(super) fn told(self) -> XaVerb {
+    pub(super) fn history_verb(self) -> XaVerb {
         match self {
             Verb::Start { .. } => XaVerb::Start,
             Verb::End(_) => XaVerb::End,
@@ -105,7 +105,7 @@ pub(super) struct Identity {
 #[derive(Debug, Default)]
 pub struct Desk {
     controller: Controller,
-    asked: Option<Question>,
+    pending: Option<Question>,
     found: Vec<Branch>,
     /// The responses, in order of arrival.
     pub answers: Vec<Said>,
@@ -114,40 +114,40 @@ pub struct Desk {
 }
 
 impl Desk {
-    pub(super) fn attach(nth: usize, line: &mut Line) -> Result<Desk, Lost> {
+    pub(super) fn attach(index: usize, conn: &mut ClientConnection) -> Result<Desk, Lost> {
         let mut desk = Desk::default();
-        desk.controller.nth = nth as u64;
-        desk.controller.attach(line, true)?;
+        desk.controller.index = index as u64;
+        desk.controller.attach(conn, true)?;
         Ok(desk)
     }
 
     /// Records and sends a request. Returns false if the link cannot send it yet.
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         question: Question,
         identity: Identity,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<bool, Lost> {
-        if !self.controller.is_free(line) {
+        if !self.controller.is_free(conn) {
             return Ok(false);
         }
         match &question {
-            Question::Branch(subject, verb) => tell(subject, *verb, None, around),
+            Question::Branch(subject, verb) => record_xa(subject, *verb, None, around),
             Question::Recover { .. } => {
                 around.put(&Event::RecoverList { xids: None, broker: Some(&host_name(0)) });
             }
-            Question::Declare(tx) => controller::begins(*tx, None, 0, around),
+            Question::Declare(tx) => controller::record_begin(*tx, None, 0, around),
             Question::CommitAs(tx, _) => around.put(&Event::CommitSent { tx: tx.number }),
             Question::Status { .. } => {}
         }
         self.found.clear();
-        self.put(&question, identity, line)?;
-        self.asked = Some(question);
+        self.put(&question, identity, conn)?;
+        self.pending = Some(question);
         Ok(true)
     }
 
-    fn put(&mut self, question: &Question, identity: Identity, line: &mut Line) -> Result<(), Lost> {
+    fn put(&mut self, question: &Question, identity: Identity, conn: &mut ClientConnection) -> Result<(), Lost> {
         let Identity { broker, session } = identity;
         let request = match question {
             Question::Branch(subject, verb) => verb.request(subject.name.parts()),
@@ -160,25 +160,25 @@ impl Desk {
             }
             Question::Status { counter, .. } => Request::TxStatus(TxStatus { broker, session, counter: *counter }),
         };
-        self.controller.ask(line, &request)
+        self.controller.send_request(conn, &request)
     }
 
     /// Handles the coordinator's response.
-    pub(super) fn heard(
+    pub(super) fn on_response(
         &mut self,
         said: Said,
         identity: Identity,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         self.controller.on_answer();
-        let Some(question) = self.asked.take() else { return Ok(()) };
+        let Some(question) = self.pending.take() else { return Ok(()) };
         match (&question, &said) {
             (Question::Recover { .. }, Said::Code(0, page, more)) => {
                 self.found.extend_from_slice(page);
                 if *more {
-                    self.put(&question, identity, line)?;
-                    self.asked = Some(question);
+                    self.put(&question, identity, conn)?;
+                    self.pending = Some(question);
                     return Ok(());
                 }
                 let names: Vec<String> = self.found.iter().map(Branch::name).collect();
@@ -188,10 +188,10 @@ impl Desk {
                 return Ok(());
             }
             (Question::Branch(subject, verb), Said::Declared(id)) => {
-                tell(subject, *verb, Some(0), around);
+                record_xa(subject, *verb, Some(0), around);
                 self.txs.push(Tx { number: subject.tx.unwrap_or(0), id: id.clone() });
             }
-            (Question::Branch(subject, verb), Said::Code(code, ..)) => tell(subject, *verb, Some(*code), around),
+            (Question::Branch(subject, verb), Said::Code(code, ..)) => record_xa(subject, *verb, Some(*code), around),
             (Question::Declare(tx), Said::Declared(id)) => self.txs.push(Tx { number: *tx, id: id.clone() }),
             (Question::CommitAs(tx, _), Said::Done) => around.put(&Event::CommitOk { tx: tx.number }),
             (Question::CommitAs(tx, _), Said::Refused(_)) => around.put(&Event::RollbackOk { tx: tx.number }),
@@ -209,7 +209,7 @@ impl Desk {
 
     /// Handles the loss of the connection or session.
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        if let Some(Question::CommitAs(tx, _)) = self.asked.take() {
+        if let Some(Question::CommitAs(tx, _)) = self.pending.take() {
             around.put(&Event::CommitUnknown { tx: tx.number });
         }
         self.controller.lost();
@@ -217,13 +217,13 @@ impl Desk {
 
     /// Returns whether no request is in flight.
     pub(super) fn is_answered(&self) -> bool {
-        self.asked.is_none()
+        self.pending.is_none()
     }
 }
 
 /// Records an XA request in the history, or its response if there is a `code`.
-fn tell(subject: &Subject, verb: Verb, code: Option<i32>, around: &mut Around<'_>) {
+fn record_xa(subject: &Subject, verb: Verb, code: Option<i32>, around: &mut Around<'_>) {
     if subject.tx.is_some() {
-        around.put(&Event::Xa { verb: verb.told(), xid: &subject.name.name(), code });
+        around.put(&Event::Xa { verb: verb.history_verb(), xid: &subject.name.name(), code });
     }
 }

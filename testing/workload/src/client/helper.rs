@@ -3,7 +3,7 @@
 
 use super::controller::{Branch, Controller, Said, Tx};
 use super::work::Work;
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection;
 use crate::draw::Draw;
 use packhorse_client_core::transaction::{Request, XaEnd, XaStart, flags};
@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// The probability of a simulated crash, applied before and after each step in a branch.
-const DEATHS: u64 = 4;
+const CRASH_PERCENT: u64 = 4;
 
 /// A branch that a manager offers to its helper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,105 +73,111 @@ pub struct Helper {
     /// The transaction number of the current branch.
     tx: u64,
     next_at: u64,
-    beat_us: u64,
+    interval_us: u64,
 }
 
 impl Helper {
     /// Returns the helper of the manager that has the same `board`.
-    pub fn new(work: Work, host: usize, draw: Draw, board: Board, beat_us: u64) -> Helper {
+    pub fn new(work: Work, host: usize, draw: Draw, board: Board, interval_us: u64) -> Helper {
         let controller = Controller::default();
-        Helper { work, controller, draw, host, board, state: State::Idle, tx: 0, next_at: 0, beat_us }
+        Helper { work, controller, draw, host, board, state: State::Idle, tx: 0, next_at: 0, interval_us }
     }
 
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         event: connection::Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         match event {
             connection::Event::Opened { .. } => {
-                self.controller.attach(line, true)?;
-                self.work.attach(line, around)
+                self.controller.attach(conn, true)?;
+                self.work.attach(conn, around)
             }
             event => {
-                if let Some(said) = self.controller.sort(event, (&mut self.work, &mut self.draw), around)? {
-                    self.heard(said, around);
+                if let Some(said) = self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+                    self.on_response(said, around);
                 }
                 Ok(())
             }
         }
     }
 
-    fn tell(&self, verb: XaVerb, code: Option<i32>, around: &mut Around<'_>) {
+    fn record_xa(&self, verb: XaVerb, code: Option<i32>, around: &mut Around<'_>) {
         around.put(&Event::Xa { verb, xid: &Branch::new(self.tx, self.host).name(), code });
     }
 
-    fn heard(&mut self, said: Said, around: &mut Around<'_>) {
+    fn on_response(&mut self, said: Said, around: &mut Around<'_>) {
         match (std::mem::replace(&mut self.state, State::Idle), said) {
             (State::Entering, Said::Declared(id)) => {
-                self.tell(XaVerb::Start, Some(0), around);
-                self.work.enter(Some(&Tx { number: self.tx, id }));
+                self.record_xa(XaVerb::Start, Some(0), around);
+                self.work.set_transaction(Some(&Tx { number: self.tx, id }));
                 self.state = State::Working(self.draw.range(0, 4));
             }
             // The manager won the race, or a participant crashed.
             (State::Entering, Said::Code(code, ..)) => {
-                self.tell(XaVerb::Start, Some(code), around);
+                self.record_xa(XaVerb::Start, Some(code), around);
                 self.board.set(Stage::Done);
             }
             (State::Ending, Said::Code(code, ..)) => {
-                self.tell(XaVerb::End, Some(code), around);
+                self.record_xa(XaVerb::End, Some(code), around);
                 self.board.set(Stage::Done);
             }
             (state, said) => around.wrong.push(format!("a coordinator says {said:?} to a helper in {state:?}")),
         }
-        self.wait(around);
+        self.schedule_next_step(around);
     }
 
-    fn wait(&mut self, around: &Around<'_>) {
-        self.next_at = around.now_us + self.draw.range(self.beat_us / 4, self.beat_us * 2);
+    fn schedule_next_step(&mut self, around: &Around<'_>) {
+        self.next_at = around.now_us + self.draw.range(self.interval_us / 4, self.interval_us * 2);
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle;
-        if !self.work.is_free(&self.controller, line, done, around)? || around.now_us < self.next_at {
+        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
             return Ok(());
         }
-        self.wait(around);
-        let dies = |draw: &mut Draw| !leaving && draw.chance(DEATHS);
-        if self.state != State::Idle && dies(&mut self.draw) {
+        self.schedule_next_step(around);
+        let crashes = |draw: &mut Draw| !leaving && draw.chance(CRASH_PERCENT);
+        if self.state != State::Idle && crashes(&mut self.draw) {
             return Err("the helper dies".into());
         }
-        self.go(line, around)?;
+        self.step(conn, around)?;
         // The request may still reach the broker after this crash.
-        if self.state != State::Idle && dies(&mut self.draw) { Err("the helper dies".into()) } else { Ok(()) }
+        if self.state != State::Idle && crashes(&mut self.draw) { Err("the helper dies".into()) } else { Ok(()) }
     }
 
-    fn go(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn step(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         match self.state {
             State::Idle => {
                 let Some(offer) = self.board.offer().filter(|offer| offer.stage == Stage::Open) else { return Ok(()) };
                 self.board.set(Stage::Taken);
                 (self.tx, self.state) = (offer.tx, State::Entering);
-                self.tell(XaVerb::Start, None, around);
+                self.record_xa(XaVerb::Start, None, around);
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();
                 let flags = if offer.suspended { flags::RESUME } else { flags::JOIN };
                 let start = XaStart { format_id, global_id, branch_qualifier, flags, timeout: 0 };
-                self.controller.ask(line, &Request::Start(start))
+                self.controller.send_request(conn, &Request::Start(start))
             }
-            State::Working(0) if self.work.is_whole() => {
-                self.work.leaves(around);
+            State::Working(0) if self.work.is_at_message_boundary() => {
+                self.work.leave_branch(around);
                 self.state = State::Ending;
-                self.tell(XaVerb::End, None, around);
+                self.record_xa(XaVerb::End, None, around);
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();
                 let flags = if self.draw.chance(8) { flags::FAIL } else { flags::SUCCESS };
-                self.controller.ask(line, &Request::End(XaEnd { format_id, global_id, branch_qualifier, flags }))
+                self.controller
+                    .send_request(conn, &Request::End(XaEnd { format_id, global_id, branch_qualifier, flags }))
             }
             State::Working(steps) => {
                 self.state = State::Working(steps.saturating_sub(1));
-                self.work.step(line, &mut self.draw, around)
+                self.work.step(conn, &mut self.draw, around)
             }
             State::Entering | State::Ending => Ok(()),
         }
@@ -184,7 +190,7 @@ impl Helper {
         self.state = State::Idle;
         self.controller.lost();
         self.work.lost(around);
-        self.wait(around);
+        self.schedule_next_step(around);
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
@@ -192,8 +198,8 @@ impl Helper {
     }
 
     /// Returns the number of outstanding sends and deliveries, plus one while in a branch.
-    pub(super) fn open(&self) -> u64 {
-        self.work.open() + u64::from(self.state != State::Idle)
+    pub(super) fn in_flight(&self) -> u64 {
+        self.work.in_flight() + u64::from(self.state != State::Idle)
     }
 
     /// Returns whether the helper is outside any branch.

@@ -1,7 +1,7 @@
 //! A client that violates AMQP with invalid frames, dispositions for deliveries that it does not own, and random bytes.
 //! It has no messages of its own, so it must have no effect on other clients.
 
-use super::{Around, Line, Lost, Queue};
+use super::{Around, ClientConnection, Lost, Queue};
 use crate::connection::Receiver;
 use crate::draw::Draw;
 use packhorse_client_core::codec::{
@@ -23,10 +23,15 @@ impl Hostile {
         Hostile { queue, draw, next_at: 0, attached: false }
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
             // Close regardless of what was sent before.
-            return line.close(around);
+            return conn.close(around);
         }
         if around.now_us < self.next_at {
             return Ok(());
@@ -35,15 +40,15 @@ impl Hostile {
         if !std::mem::replace(&mut self.attached, true) {
             let address = &self.queue.name;
             return match self.draw.chance(50) {
-                true => line.wire.open_sender(0, address, None),
-                false => line.wire.open_receiver(0, &Receiver { address, ..Receiver::default() }),
+                true => conn.wire.open_sender(0, address, None),
+                false => conn.wire.open_receiver(0, &Receiver { address, ..Receiver::default() }),
             };
         }
-        self.say(&mut line.amqp().raw);
+        self.write_violation(&mut conn.amqp().raw);
         Ok(())
     }
 
-    fn say(&mut self, raw: &mut Vec<u8>) {
+    fn write_violation(&mut self, raw: &mut Vec<u8>) {
         let draw = &mut self.draw;
         let handle = draw.range(1, 70_000) as u32;
         let mut amqp = |channel: u16, fill: &dyn Fn(&mut Vec<u8>)| {

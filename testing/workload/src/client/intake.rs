@@ -1,10 +1,10 @@
 //! A consumer link across reattaches: its unsettled deliveries, settlement, detach, and when each is recorded.
 
 use super::controller::Tx;
-use super::{Around, Line, Lost, Queue};
+use super::{Around, ClientConnection, Lost, Queue};
 use crate::Protocol;
 use crate::connection::{self, Receiver};
-use crate::contents::{Contents, Delivery, Said};
+use crate::contents::{Contents, Delivery, Modification};
 use crate::draw::Draw;
 use crate::matching::Terms;
 use packhorse_client_core::codec::{Map, ValueWriter, put_symbol, put_uint};
@@ -19,17 +19,17 @@ const DEAD_LETTERS: &str = "DLQ";
 const SURVEY_CREDIT: u32 = 20_000;
 
 /// The number of finished deliveries that are remembered for duplicate settlement.
-const STALE: usize = 32;
+const MAX_STALE_DELIVERIES: usize = 32;
 
 /// The lifecycle state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum LinkState {
     /// The link is not attached.
-    None,
+    Detached,
     /// An attach has been sent.
-    Coming,
+    Attaching,
     /// The broker has answered the attach.
-    Up,
+    Attached,
     /// A drain has been requested.
     Draining,
     /// The drain has completed. Only a link with a prefetch size can still get deliveries.
@@ -73,31 +73,31 @@ pub struct Manner {
 pub(super) struct Returned {
     message: MessageId,
     queue: String,
-    said: Said,
+    modification: Modification,
     rejected: bool,
 }
 
 impl Returned {
     /// Notes that the transaction may commit from now on.
-    pub(super) fn may_happen(&self, around: &mut Around<'_>) {
+    pub(super) fn on_commit_possible(&self, around: &mut Around<'_>) {
         if self.rejected {
-            around.books.contents.rejects(self.message);
+            around.books.contents.note_rejection(self.message);
         }
     }
 
     /// Notes that the broker has confirmed the commit.
-    pub(super) fn happened(&self, around: &mut Around<'_>) {
+    pub(super) fn on_committed(&self, around: &mut Around<'_>) {
         let at_ns = around.books.stamp();
-        around.books.contents.returned(at_ns, self.message, self.said, &self.queue);
+        around.books.contents.confirm_return(at_ns, self.message, self.modification, &self.queue);
         if self.rejected {
-            around.books.contents.rejected_for_good(at_ns, self.message, &self.queue);
+            around.books.contents.confirm_rejection(at_ns, self.message, &self.queue);
         }
     }
 }
 
 /// An unsettled delivery.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct UnsettledDelivery {
     delivery: u32,
     message: MessageId,
     /// The consumer that has received it, according to the history.
@@ -107,7 +107,7 @@ struct Held {
 /// A consumer link that tracks its deliveries and records them in the history.
 pub struct In {
     pub(super) queue: Queue,
-    manner: Manner,
+    settings: Manner,
     /// The selector and rank of the link, set before it attaches.
     pub(super) terms: Option<Terms>,
     purpose: Use,
@@ -123,34 +123,34 @@ pub struct In {
     /// The consumer number for deliveries that the library repeats after a rollback. They use none of the link's
     /// credit.
     retained: Option<u32>,
-    pub(super) standing: Standing,
+    pub(super) state: LinkState,
     /// The transaction in which deliveries are accepted.
     pub(super) tx: Option<Tx>,
     number: u32,
     attached_ns: u64,
-    held: VecDeque<Held>,
+    held: VecDeque<UnsettledDelivery>,
     /// Settlements that the broker has not confirmed, roughly in the order sent: the delivery, the message, whether it
     /// was accepted, and how it was modified otherwise.
-    asked: VecDeque<(u32, MessageId, bool, Said)>,
+    unconfirmed: VecDeque<(u32, MessageId, bool, Modification)>,
     /// The deliveries settled in the current transaction with an outcome other than accepted.
     pub(super) returned: Vec<Returned>,
     pub(super) stale: VecDeque<u32>,
     /// A delivery has partly arrived. The link's delivery count includes it, but the history does not yet.
-    partly: bool,
+    has_partial_delivery: bool,
     /// When to settle held deliveries, however few there are.
     pub(super) settle_at: Option<u64>,
 }
 
 impl In {
     /// Returns a link that is not attached yet.
-    pub fn new(queue: Queue, purpose: Use, manner: Manner) -> In {
-        let manner = match purpose {
-            Use::Survey => Manner { careful: false, presettled: false, credit: SURVEY_CREDIT, ..manner },
-            _ => manner,
+    pub fn new(queue: Queue, purpose: Use, settings: Manner) -> In {
+        let settings = match purpose {
+            Use::Survey => Manner { careful: false, presettled: false, credit: SURVEY_CREDIT, ..settings },
+            _ => settings,
         };
         In {
             queue,
-            manner,
+            settings,
             terms: None,
             purpose,
             transacted: false,
@@ -159,38 +159,43 @@ impl In {
             prefetches: false,
             credit: 0,
             retained: None,
-            standing: Standing::None,
+            state: LinkState::Detached,
             tx: None,
             number: 0,
             attached_ns: 0,
             held: VecDeque::new(),
-            asked: VecDeque::new(),
+            unconfirmed: VecDeque::new(),
             returned: Vec::new(),
             stale: VecDeque::new(),
-            partly: false,
+            has_partial_delivery: false,
             settle_at: None,
         }
     }
 
     /// Returns the number of deliveries that are unsettled or whose settlement is unconfirmed.
-    pub(super) fn open(&self) -> u64 {
-        (self.held.len() + self.asked.len()) as u64
+    pub(super) fn in_flight(&self) -> u64 {
+        (self.held.len() + self.unconfirmed.len()) as u64
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        self.asked.is_empty()
+        self.unconfirmed.is_empty()
     }
 
-    pub(super) fn attach(&mut self, line: &mut Line, link: u64, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn attach(
+        &mut self,
+        conn: &mut ClientConnection,
+        link: u64,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         self.number = around.books.link();
         self.attached_ns = around.books.stamp();
-        let pulls = self.polls && line.protocol.is_openwire();
-        self.prefetches = line.protocol != Protocol::Amqp && !pulls;
+        let pulls = self.polls && conn.protocol.is_openwire();
+        self.prefetches = conn.protocol != Protocol::Amqp && !pulls;
         let receiver = Receiver {
             address: &self.queue.name,
-            credit: if pulls { 0 } else { self.manner.credit },
-            presettled: self.manner.presettled && !line.protocol.is_openwire(),
-            confirms: self.manner.careful,
+            credit: if pulls { 0 } else { self.settings.credit },
+            presettled: self.settings.presettled && !conn.protocol.is_openwire(),
+            confirms: self.settings.careful,
             // A consumer would miss the messages of a group that belongs to another broker.
             browses: self.purpose == Use::Survey && around.press.matching(&self.queue.name).is_selective(),
             transacted: self.transacted,
@@ -199,13 +204,13 @@ impl In {
             exclusive: self.terms.is_some_and(|terms| terms.exclusive),
             subscription: None,
         };
-        line.wire.open_receiver(link, &receiver)?;
+        conn.wire.open_receiver(link, &receiver)?;
         if self.purpose == Use::Consume {
             let (presettled, filtered) = (receiver.presettled, around.press.matching(&self.queue.name).is_selective());
             around.put(&Event::Attach { consumer: self.number, queue: &self.queue.full, presettled, filtered });
         }
-        (self.link, self.standing) = (Some(link), Standing::Coming);
-        if let Some(credit) = line.wire.credit(link) {
+        (self.link, self.state) = (Some(link), LinkState::Attaching);
+        if let Some(credit) = conn.wire.credit(link) {
             self.record_credit(credit, around);
         }
         Ok(())
@@ -223,8 +228,8 @@ impl In {
     }
 
     /// Records the credit that settlements have returned to a link with a prefetch size.
-    fn record_prefetch(&mut self, line: &Line, around: &mut Around<'_>) {
-        let credit = self.link.filter(|_| self.prefetches).and_then(|link| line.wire.credit(link));
+    fn record_prefetch(&mut self, conn: &ClientConnection, around: &mut Around<'_>) {
+        let credit = self.link.filter(|_| self.prefetches).and_then(|link| conn.wire.credit(link));
         if let Some(credit) = credit.filter(|credit| *credit != self.credit) {
             self.record_credit(credit, around);
         }
@@ -232,32 +237,32 @@ impl In {
 
     /// Returns whether the link records deliveries, which stops when it begins to close.
     pub(super) fn is_receiving(&self) -> bool {
-        !matches!(self.standing, Standing::None | Standing::Ending | Standing::Closing)
+        !matches!(self.state, LinkState::Detached | LinkState::Ending | LinkState::Closing)
     }
 
     /// Handles an event of this link. Fails if the broker has ended the link unasked.
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
         event: connection::Event,
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         use connection::Event::*;
-        let is_ending = matches!(self.standing, Standing::Ending | Standing::Closing);
+        let is_ending = matches!(self.state, LinkState::Ending | LinkState::Closing);
         let is_receiving = self.is_receiving();
         match event {
-            Attached { .. } if self.standing == Standing::Coming => self.standing = Standing::Up,
-            Arriving { .. } if is_receiving => self.partly = true,
+            Attached { .. } if self.state == LinkState::Attaching => self.state = LinkState::Attached,
+            Arriving { .. } if is_receiving => self.has_partial_delivery = true,
             Delivered(delivery) if is_receiving => self.receive(&delivery, draw, around),
             Retained(delivery) if is_receiving => {
                 let consumer = *self.retained.get_or_insert_with(|| around.books.link());
                 self.hold(&delivery, consumer, draw, around);
             }
             // The application sees nothing, so the history does not either. The checker decides whether that was right.
-            Poisoned(delivery) => around.books.contents.rejects(around.press.identify(delivery.body()).0),
+            Poisoned(delivery) => around.books.contents.note_rejection(around.press.identify(delivery.body()).0),
             Drained { .. } => self.drained(around),
             Confirmed { delivery, .. } => self.confirmed(around.books.stamp(), delivery, around),
-            LinkEnded { error, .. } if is_ending => self.ended(error.is_none(), around),
+            LinkEnded { error, .. } if is_ending => self.on_ended(error.is_none(), around),
             LinkEnded { error, .. } => return Err(format!("the broker ended a consumer's link: {error:?}")),
             _ => {}
         }
@@ -265,7 +270,7 @@ impl In {
     }
 
     fn receive(&mut self, delivery: &connection::Delivery, draw: &mut Draw, around: &mut Around<'_>) {
-        (self.partly, self.credit) = (false, self.credit.saturating_sub(1));
+        (self.has_partial_delivery, self.credit) = (false, self.credit.saturating_sub(1));
         let message = self.hold(delivery, self.number, draw, around);
         if let Some(terms) = self.terms.filter(|terms| !terms.selects(around.press.matching(&self.queue.name), message))
         {
@@ -274,7 +279,7 @@ impl In {
         if let Some(bytes) = delivery.amqp() {
             let (queue, attached_ns, dead) =
                 (self.queue.full.as_str(), self.attached_ns, self.queue.name == DEAD_LETTERS);
-            around.books.contents.look(&Delivery { message, bytes, queue, dead, attached_ns });
+            around.books.contents.check(&Delivery { message, bytes, queue, dead, attached_ns });
         }
     }
 
@@ -292,16 +297,16 @@ impl In {
             Use::Consume => {
                 around.put(&Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, tx: None })
             }
-            Use::DeadLetters => around.put(&match reason_of(delivery).as_deref().unwrap_or_default() {
+            Use::DeadLetters => around.put(&match dead_letter_reason(delivery).as_deref().unwrap_or_default() {
                 "expired" => Event::Expired { message },
                 reason => Event::Dlq { message, reason },
             }),
             Use::Survey => around.put(&Event::Present { message, queue }),
         }
         if !delivery.settled {
-            self.held.push_back(Held { delivery: delivery.number, message, consumer });
+            self.held.push_back(UnsettledDelivery { delivery: delivery.number, message, consumer });
             if self.settle_at.is_none() && self.purpose != Use::Survey {
-                let us = self.manner.hold_us;
+                let us = self.settings.hold_us;
                 self.settle_at = Some(around.now_us + draw.range(us / 2, us * 2));
             }
         }
@@ -311,52 +316,52 @@ impl In {
     /// Settles one delivery. Does nothing if it is no longer held because its link has ended.
     pub(super) fn decide(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         delivery: u32,
         verdict: Verdict<'_>,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let Some(at) = self.held.iter().position(|held| held.delivery == delivery) else { return Ok(()) };
         let one = self.held.remove(at).expect("it was just found");
-        self.end_delivery(one, verdict, line, around)?;
-        self.record_prefetch(line, around);
+        self.settle_delivery(one, verdict, conn, around)?;
+        self.record_prefetch(conn, around);
         Ok(())
     }
 
     /// Settles deliveries if too many are held or the hold time has passed. With `accept_all`, accepts all of them.
     pub(super) fn settle(
         &mut self,
-        line: &mut Line,
-        calm: bool,
+        conn: &mut ClientConnection,
+        accept_all: bool,
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let due = self.settle_at.is_some_and(|at| at <= around.now_us);
-        let many = self.held.len() > self.manner.hold + self.manner.hold / 4;
-        if self.held.is_empty() || !(due || many || calm) {
+        let many = self.held.len() > self.settings.hold + self.settings.hold / 4;
+        if self.held.is_empty() || !(due || many || accept_all) {
             return Ok(());
         }
-        let keep = match (calm, due) {
+        let keep = match (accept_all, due) {
             (true, _) => 0,
-            (false, true) => self.held.len().min(self.manner.hold) / 4,
-            (false, false) => self.manner.hold,
+            (false, true) => self.held.len().min(self.settings.hold) / 4,
+            (false, false) => self.settings.hold,
         };
         while self.held.len() > keep {
             let first = self.held.pop_front().expect("there are more than are kept");
             // Sometimes skip the oldest, so that a few deliveries stay unsettled while many later ones are settled.
-            let one = if !calm && draw.chance(5) && !self.held.is_empty() {
+            let one = if !accept_all && draw.chance(5) && !self.held.is_empty() {
                 let at = draw.below(self.held.len());
                 std::mem::replace(&mut self.held[at], first)
             } else {
                 first
             };
-            let verdict = if calm || self.purpose == Use::DeadLetters || draw.chance(self.manner.accepts) {
+            let verdict = if accept_all || self.purpose == Use::DeadLetters || draw.chance(self.settings.accepts) {
                 Verdict::Accept
             } else {
                 match draw.range(0, 9) {
                     0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
                     // The other protocols cannot give a single delivery back.
-                    _ if line.protocol != Protocol::Amqp => Verdict::Accept,
+                    _ if conn.protocol != Protocol::Amqp => Verdict::Accept,
                     1..=4 => Verdict::Release,
                     5 | 6 => Verdict::Modify { failed: true, undeliverable_here: false },
                     7 => Verdict::Modify { failed: false, undeliverable_here: false },
@@ -364,24 +369,24 @@ impl In {
                     _ => Verdict::Modify { failed: false, undeliverable_here: true },
                 }
             };
-            self.end_delivery(one, verdict, line, around)?;
+            self.settle_delivery(one, verdict, conn, around)?;
         }
-        self.record_prefetch(line, around);
-        let us = self.manner.hold_us;
+        self.record_prefetch(conn, around);
+        let us = self.settings.hold_us;
         self.settle_at = (!self.held.is_empty()).then(|| around.now_us + draw.range(us / 2, us * 2));
         Ok(())
     }
 
-    fn end_delivery(
+    fn settle_delivery(
         &mut self,
-        one: Held,
+        one: UnsettledDelivery,
         verdict: Verdict<'_>,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let Held { message, consumer, .. } = one;
+        let UnsettledDelivery { message, consumer, .. } = one;
         // Some outcomes other than accepted are sent outside the transaction.
-        let inside = verdict == Verdict::Accept || line.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
+        let inside = verdict == Verdict::Accept || conn.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
         let tx = self.tx.as_ref().filter(|_| inside);
         let number = tx.map(|tx| tx.number);
         let event = match verdict {
@@ -397,15 +402,15 @@ impl In {
         }
         let rejected = matches!(verdict, Verdict::Reject { .. });
         if rejected && tx.is_none() {
-            around.books.contents.rejects(message);
+            around.books.contents.note_rejection(message);
         }
-        let mut said = Said::default();
+        let mut modification = Modification::default();
         let mut added = Vec::new();
         let verdict = match verdict {
             // Add an annotation to every second delivery.
             Verdict::Modify { failed, undeliverable_here } if one.delivery.is_multiple_of(2) => {
                 let number = around.books.contents.number();
-                said = Said { failed, added: Some(number) };
+                modification = Modification { failed, added: Some(number) };
                 ValueWriter::map(&mut added, |map| {
                     put_symbol(map.next(), &Contents::name(number));
                     put_uint(map.next(), number);
@@ -414,17 +419,17 @@ impl In {
                 Verdict::Annotate { failed, undeliverable_here, annotations }
             }
             Verdict::Modify { failed, .. } => {
-                said.failed = failed;
+                modification.failed = failed;
                 verdict
             }
             verdict => verdict,
         };
-        line.wire.settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
+        conn.wire.settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
         if tx.is_some() && verdict != Verdict::Accept {
-            self.returned.push(Returned { message, queue: self.queue.full.clone(), said, rejected });
+            self.returned.push(Returned { message, queue: self.queue.full.clone(), modification, rejected });
         }
-        if tx.is_none() && self.manner.careful {
-            self.asked.push_back((one.delivery, message, verdict == Verdict::Accept, said));
+        if tx.is_none() && self.settings.careful {
+            self.unconfirmed.push_back((one.delivery, message, verdict == Verdict::Accept, modification));
         } else {
             self.remember(one.delivery);
         }
@@ -432,7 +437,7 @@ impl In {
     }
 
     fn remember(&mut self, delivery: u32) {
-        if self.stale.len() == STALE {
+        if self.stale.len() == MAX_STALE_DELIVERIES {
             self.stale.pop_front();
         }
         self.stale.push_back(delivery);
@@ -440,9 +445,9 @@ impl In {
 
     /// Handles the broker's confirmation of a settlement.
     fn confirmed(&mut self, at_ns: u64, delivery: u32, around: &mut Around<'_>) {
-        let Some(at) = self.asked.iter().position(|(asked, ..)| *asked == delivery) else { return };
-        let (_, message, acknowledged, said) = self.asked.remove(at).expect("it was just found");
-        around.books.contents.returned(at_ns, message, said, &self.queue.full);
+        let Some(at) = self.unconfirmed.iter().position(|(unconfirmed, ..)| *unconfirmed == delivery) else { return };
+        let (_, message, acknowledged, modification) = self.unconfirmed.remove(at).expect("it was just found");
+        around.books.contents.confirm_return(at_ns, message, modification, &self.queue.full);
         if acknowledged && self.purpose == Use::Consume {
             let event = Event::Ack { message, consumer: self.number, confirmed: true, tx: None };
             around.put_at(at_ns, &event);
@@ -451,43 +456,48 @@ impl In {
     }
 
     /// Gives new credit when half of it is used.
-    pub(super) fn grant(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.record_prefetch(line, around);
-        if !self.prefetches && line.wire.credit(self.link()?).is_some_and(|credit| credit <= self.manner.credit / 2) {
-            self.give_credit(line, self.manner.credit, around)?;
+    pub(super) fn grant(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+        self.record_prefetch(conn, around);
+        if !self.prefetches && conn.wire.credit(self.link()?).is_some_and(|credit| credit <= self.settings.credit / 2) {
+            self.give_credit(conn, self.settings.credit, around)?;
         }
         Ok(())
     }
 
     /// Sets the link's credit and records it.
-    pub(super) fn give_credit(&mut self, line: &mut Line, credit: u32, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.record_credit(credit + u32::from(self.partly), around);
-        line.wire.grant(self.link()?, credit)
+    pub(super) fn give_credit(
+        &mut self,
+        conn: &mut ClientConnection,
+        credit: u32,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.record_credit(credit + u32::from(self.has_partial_delivery), around);
+        conn.wire.grant(self.link()?, credit)
     }
 
     /// Returns whether the broker has answered the attach, and the link has not begun to end.
     pub(super) fn is_attached(&self) -> bool {
-        self.standing == Standing::Up
+        self.state == LinkState::Attached
     }
 
     /// Starts a drain if the link is attached, as before a detach or in a poll.
-    pub(super) fn drain(&mut self, line: &mut Line) -> Result<(), Lost> {
-        let Some(link) = self.link.filter(|_| self.standing == Standing::Up) else { return Ok(()) };
-        self.standing = Standing::Draining;
-        line.wire.drain(link)
+    pub(super) fn drain(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
+        let Some(link) = self.link.filter(|_| self.state == LinkState::Attached) else { return Ok(()) };
+        self.state = LinkState::Draining;
+        conn.wire.drain(link)
     }
 
     /// Asks a drained link for one message, without waiting for one.
-    pub(super) fn poll(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.standing = Standing::Up;
-        self.give_credit(line, 1, around)?;
-        self.drain(line)
+    pub(super) fn poll(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+        self.state = LinkState::Attached;
+        self.give_credit(conn, 1, around)?;
+        self.drain(conn)
     }
 
     /// Handles the completion of a drain.
     fn drained(&mut self, around: &mut Around<'_>) {
-        if self.standing == Standing::Draining {
-            self.standing = Standing::Drained;
+        if self.state == LinkState::Draining {
+            self.state = LinkState::Drained;
             if !self.prefetches {
                 self.record_credit(0, around);
             }
@@ -495,16 +505,16 @@ impl In {
     }
 
     /// Detaches the link gracefully if it is attached or drained.
-    pub(super) fn detach(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
-        let Some(link) = self.link.filter(|_| matches!(self.standing, Standing::Up | Standing::Drained)) else {
+    pub(super) fn detach(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+        let Some(link) = self.link.filter(|_| matches!(self.state, LinkState::Attached | LinkState::Drained)) else {
             return Ok(());
         };
         // After a drain every delivery has been recorded, so the broker's detach can be recorded as confirmed.
-        let exact = self.standing == Standing::Drained && !self.prefetches;
+        let exact = self.state == LinkState::Drained && !self.prefetches;
         // An OpenWire application may have seen a delivery without settling it, which then counts as a failure.
         let oldest = self.held.iter().filter(|held| held.consumer == self.number).min_by_key(|held| held.delivery);
-        let seen = oldest.filter(|held| line.protocol.is_openwire() && held.delivery.is_multiple_of(2)).copied();
-        if let Some(Held { message, consumer, .. }) = seen {
+        let seen = oldest.filter(|held| conn.protocol.is_openwire() && held.delivery.is_multiple_of(2)).copied();
+        if let Some(UnsettledDelivery { message, consumer, .. }) = seen {
             around.put(&Event::Modified {
                 message,
                 consumer,
@@ -516,41 +526,41 @@ impl In {
         if self.purpose == Use::Consume {
             around.put(&Event::Detach { consumer: self.number, orderly: true, confirmed: false });
         }
-        line.wire.close_receiver(link, seen.map(|held| held.delivery))?;
+        conn.wire.close_receiver(link, seen.map(|held| held.delivery))?;
         self.forget(around);
-        self.standing = if exact { Standing::Ending } else { Standing::Closing };
+        self.state = if exact { LinkState::Ending } else { LinkState::Closing };
         Ok(())
     }
 
     /// Handles the end of the link, its session or its connection. Unless that `answered` the client's own request, the
     /// broker may not have read the client's earlier frames.
-    pub(super) fn ended(&mut self, answered: bool, around: &mut Around<'_>) {
+    pub(super) fn on_ended(&mut self, answered: bool, around: &mut Around<'_>) {
         let consumer = self.number;
-        match self.standing {
+        match self.state {
             _ if !answered => {}
-            Standing::Ending if self.purpose == Use::Consume => {
+            LinkState::Ending if self.purpose == Use::Consume => {
                 around.put(&Event::Detach { consumer, orderly: true, confirmed: true });
             }
-            Standing::Closing if self.purpose == Use::Consume => {
+            LinkState::Closing if self.purpose == Use::Consume => {
                 around.put(&Event::Detached { consumer });
             }
             _ => {}
         }
-        (self.standing, self.link) = (Standing::None, None);
+        (self.state, self.link) = (LinkState::Detached, None);
     }
 
     /// Ends the link with its session or connection, which the client is closing (`orderly`) or has lost.
-    pub(super) fn ends(&mut self, orderly: bool, around: &mut Around<'_>) {
-        let over = matches!(self.standing, Standing::None | Standing::Ending | Standing::Closing);
+    pub(super) fn end_with_session(&mut self, orderly: bool, around: &mut Around<'_>) {
+        let over = matches!(self.state, LinkState::Detached | LinkState::Ending | LinkState::Closing);
         if !over && self.purpose == Use::Consume {
             around.put(&Event::Detach { consumer: self.number, orderly, confirmed: false });
         }
         self.forget(around);
         self.link = None;
-        self.standing = match self.standing {
-            Standing::None => Standing::None,
-            _ if orderly => Standing::Closing,
-            _ => Standing::None,
+        self.state = match self.state {
+            LinkState::Detached => LinkState::Detached,
+            _ if orderly => LinkState::Closing,
+            _ => LinkState::Detached,
         };
     }
 
@@ -560,15 +570,15 @@ impl In {
         }
         let open: Vec<u32> = self.held.drain(..).map(|held| held.delivery).collect();
         open.into_iter().take(4).for_each(|delivery| self.remember(delivery));
-        self.asked.clear();
+        self.unconfirmed.clear();
         self.returned.clear();
-        self.partly = false;
+        self.has_partial_delivery = false;
         self.settle_at = None;
     }
 }
 
 /// Returns the dead-letter reason from the broker's annotation.
-pub(super) fn reason_of(delivery: &connection::Delivery) -> Option<String> {
+pub(super) fn dead_letter_reason(delivery: &connection::Delivery) -> Option<String> {
     let view = MessageView::parse(delivery.amqp()?, &Limits::default()).ok()?;
     Some(view.message_annotations()?.get("x-opt-packhorse-reason")?.as_str()?.to_owned())
 }
@@ -581,33 +591,33 @@ mod tests {
     use packhorse_history::Source;
 
     /// Returns the events that a link in the given state records when it ends.
-    fn told(standing: Standing, answered: bool) -> Vec<String> {
+    fn recorded_events(standing: LinkState, answered: bool) -> Vec<String> {
         let (mut books, mut press, mut wrong) = (Books::default(), Press::default(), Vec::new());
         let book = books.open("client-0".into());
         let mut around = Around { now_us: 1, books: &mut books, book, press: &mut press, wrong: &mut wrong };
-        let manner = Manner { careful: true, presettled: false, credit: 1, hold: 1, hold_us: 1, accepts: 100 };
-        let mut input = In::new(Queue::new(0, "q0"), Use::Consume, manner);
-        input.standing = standing;
-        input.ended(answered, &mut around);
-        assert_eq!((input.standing, input.link), (Standing::None, None));
+        let settings = Manner { careful: true, presettled: false, credit: 1, hold: 1, hold_us: 1, accepts: 100 };
+        let mut input = In::new(Queue::new(0, "q0"), Use::Consume, settings);
+        input.state = standing;
+        input.on_ended(answered, &mut around);
+        assert_eq!((input.state, input.link), (LinkState::Detached, None));
         let files = books.into_files();
         let (name, bytes) = &files[book];
         let mut source =
             Source::open(name.clone(), bytes.as_slice()).expect("it was written").expect("it has a header");
-        let mut told = Vec::new();
+        let mut recorded_events = Vec::new();
         while source.advance().expect("it is whole") {
-            told.push(format!("{:?}", source.event().expect("it is an event")));
+            recorded_events.push(format!("{:?}", source.event().expect("it is an event")));
         }
-        told
+        recorded_events
     }
 
     /// Regression test for seed 7666 at 16019ad: the broker timed out an idle connection just as the client was closing
     /// it, and the client's last acknowledgements were wrongly assumed to have arrived.
     #[test]
-    fn an_end_with_a_reason_is_no_answer_to_what_was_said_before() {
-        for standing in [Standing::Closing, Standing::Ending] {
-            assert_eq!(told(standing, true).len(), 1, "{standing:?}: an answer");
-            assert_eq!(told(standing, false), [""; 0], "{standing:?}: its own word");
+    fn close_with_error_does_not_confirm_earlier_frames() {
+        for standing in [LinkState::Closing, LinkState::Ending] {
+            assert_eq!(recorded_events(standing, true).len(), 1, "{standing:?}: an answer");
+            assert_eq!(recorded_events(standing, false), [""; 0], "{standing:?}: its own word");
         }
     }
 }

@@ -6,7 +6,7 @@ use super::controller::{self, Branch, Controller, Said, Tx};
 use super::desk::Verb;
 use super::helper::{Board, Offer, Stage};
 use super::work::Work;
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::books::host_name;
 use crate::connection;
 use crate::draw::Draw;
@@ -15,10 +15,10 @@ use packhorse_history::{Event, XaVerb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The probability of a simulated crash, applied before and after each step.
-const DEATHS: u64 = 5;
+const CRASH_PERCENT: u64 = 5;
 
 /// The number of steps for which the offer of a suspended branch stays open.
-const OFFERED: u64 = 12;
+const OFFER_TIMEOUT_STEPS: u64 = 12;
 
 /// The log entry of a branch, kept from the prepare request until the branch is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,12 +71,12 @@ pub struct Manager {
     /// The branches that were offered. Another connection may still be associated with them.
     shared: BTreeSet<u64>,
     next_at: u64,
-    beat_us: u64,
+    interval_us: u64,
 }
 
 impl Manager {
-    /// Returns a manager that runs `branches` branches, with a step about every `beat_us`.
-    pub fn new(work: Work, host: usize, draw: Draw, branches: u64, beat_us: u64, board: Option<Board>) -> Manager {
+    /// Returns a manager that runs `branches` branches, with a step about every `interval_us`.
+    pub fn new(work: Work, host: usize, draw: Draw, branches: u64, interval_us: u64, board: Option<Board>) -> Manager {
         Manager {
             work,
             controller: Controller::default(),
@@ -90,23 +90,23 @@ impl Manager {
             board,
             shared: BTreeSet::new(),
             next_at: 0,
-            beat_us,
+            interval_us,
         }
     }
 
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         event: connection::Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         match event {
             connection::Event::Opened { .. } => {
-                self.controller.attach(line, true)?;
-                self.work.attach(line, around)
+                self.controller.attach(conn, true)?;
+                self.work.attach(conn, around)
             }
-            event => match self.controller.sort(event, (&mut self.work, &mut self.draw), around)? {
-                Some(said) => self.heard(said, around),
+            event => match self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+                Some(said) => self.on_response(said, around),
                 None => Ok(()),
             },
         }
@@ -117,18 +117,24 @@ impl Manager {
     }
 
     /// Records an XA request in the history, or its response if there is a `code`.
-    fn tell(&self, verb: XaVerb, tx: u64, code: Option<i32>, around: &mut Around<'_>) {
+    fn record_xa(&self, verb: XaVerb, tx: u64, code: Option<i32>, around: &mut Around<'_>) {
         around.put(&Event::Xa { verb, xid: &self.branch(tx).name(), code });
     }
 
     /// Records a verb and sends it.
-    fn ask(&mut self, line: &mut Line, tx: u64, verb: Verb, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.tell(verb.told(), tx, None, around);
+    fn send_request(
+        &mut self,
+        conn: &mut ClientConnection,
+        tx: u64,
+        verb: Verb,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.record_xa(verb.history_verb(), tx, None, around);
         let branch = self.branch(tx);
-        self.controller.ask(line, &verb.request(branch.parts()))
+        self.controller.send_request(conn, &verb.request(branch.parts()))
     }
 
-    fn heard(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn on_response(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
         let tx = self.tx;
         let state = std::mem::replace(&mut self.state, State::Idle);
         match (state, said) {
@@ -141,25 +147,25 @@ impl Manager {
                 self.recovered(&found, around);
             }
             (State::Starting, Said::Declared(id)) => {
-                self.tell(XaVerb::Start, tx, Some(0), around);
-                self.work.enter(Some(&Tx { number: tx, id }));
+                self.record_xa(XaVerb::Start, tx, Some(0), around);
+                self.work.set_transaction(Some(&Tx { number: tx, id }));
                 self.state = State::Working(self.draw.range(0, 6));
             }
-            (State::Starting, Said::Code(code, ..)) => self.tell(XaVerb::Start, tx, Some(code), around),
+            (State::Starting, Said::Code(code, ..)) => self.record_xa(XaVerb::Start, tx, Some(code), around),
             (State::Suspending(left), Said::Code(code, ..)) => {
-                self.tell(XaVerb::End, tx, Some(code), around);
+                self.record_xa(XaVerb::End, tx, Some(code), around);
                 self.state = match code {
-                    0 => State::Suspended(left, if self.offer(true) { OFFERED } else { 0 }),
+                    0 => State::Suspended(left, if self.offer(true) { OFFER_TIMEOUT_STEPS } else { 0 }),
                     _ => State::Deciding(tx, XaVerb::Rollback),
                 };
             }
             (State::Resuming(left), Said::Declared(id)) => {
-                self.tell(XaVerb::Start, tx, Some(0), around);
-                self.work.enter(Some(&Tx { number: tx, id }));
+                self.record_xa(XaVerb::Start, tx, Some(0), around);
+                self.work.set_transaction(Some(&Tx { number: tx, id }));
                 self.state = State::Working(left);
             }
             (State::Resuming(left), Said::Code(code, ..)) => {
-                self.tell(XaVerb::Start, tx, Some(code), around);
+                self.record_xa(XaVerb::Start, tx, Some(code), around);
                 self.state = match code {
                     // XAER_PROTO: the broker still considers the helper associated with the branch.
                     -6 if self.shared.contains(&tx) => State::Suspended(left, 0),
@@ -167,7 +173,7 @@ impl Manager {
                 };
             }
             (State::Ending { one_phase }, Said::Code(code, ..)) => {
-                self.tell(XaVerb::End, tx, Some(code), around);
+                self.record_xa(XaVerb::End, tx, Some(code), around);
                 self.state = match (code, one_phase) {
                     (0, true) => State::Deciding(tx, XaVerb::Commit),
                     (0, false) => State::Preparing,
@@ -178,7 +184,7 @@ impl Manager {
                 };
             }
             (State::Preparing, Said::Code(code, ..)) => {
-                self.tell(XaVerb::Prepare, tx, Some(code), around);
+                self.record_xa(XaVerb::Prepare, tx, Some(code), around);
                 if code == 0 {
                     let commit = self.draw.chance(65);
                     self.log.insert(tx, Entry { commit: Some(commit), heuristic: false });
@@ -191,12 +197,12 @@ impl Manager {
                 }
             }
             (State::Deciding(tx, verb), Said::Code(code, ..)) => {
-                self.tell(verb, tx, Some(code), around);
+                self.record_xa(verb, tx, Some(code), around);
                 self.decided(tx, verb, code, around);
             }
             (state, said) => around.wrong.push(format!("a coordinator says {said:?} to {state:?}")),
         }
-        self.wait(around);
+        self.schedule_next_step(around);
         Ok(())
     }
 
@@ -253,27 +259,32 @@ impl Manager {
         Some(offer.stage)
     }
 
-    fn wait(&mut self, around: &Around<'_>) {
+    fn schedule_next_step(&mut self, around: &Around<'_>) {
         // An occasional long pause keeps a branch in doubt for a long time.
-        let most = if self.draw.chance(10) { self.beat_us * 40 } else { self.beat_us * 2 };
-        self.next_at = around.now_us + self.draw.range(self.beat_us / 4, most);
+        let limit = if self.draw.chance(10) { self.interval_us * 40 } else { self.interval_us * 2 };
+        self.next_at = around.now_us + self.draw.range(self.interval_us / 4, limit);
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle && self.log.is_empty();
-        if !self.work.is_free(&self.controller, line, done, around)? || around.now_us < self.next_at {
+        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
             return Ok(());
         }
-        self.wait(around);
-        if !leaving && self.draw.chance(DEATHS) {
+        self.schedule_next_step(around);
+        if !leaving && self.draw.chance(CRASH_PERCENT) {
             return Err("the manager dies".into());
         }
-        self.go(line, around)?;
+        self.step(conn, around)?;
         // The request may still reach the broker after this crash.
-        if !leaving && self.draw.chance(DEATHS) { Err("the manager dies".into()) } else { Ok(()) }
+        if !leaving && self.draw.chance(CRASH_PERCENT) { Err("the manager dies".into()) } else { Ok(()) }
     }
 
-    fn go(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn step(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         let tx = self.tx;
         match self.state.clone() {
             State::Recovering(found) => {
@@ -282,7 +293,7 @@ impl Manager {
                     around.put(&Event::RecoverList { xids: None, broker: Some(&broker) });
                 }
                 let recover = XaRecover { after: found.last().map(Branch::xid), max: [1, 3, 100][self.draw.below(3)] };
-                self.controller.ask(line, &Request::Recover(recover))
+                self.controller.send_request(conn, &Request::Recover(recover))
             }
             State::Idle => {
                 let postpones = self.left > 0 && self.in_doubt() <= self.postponed;
@@ -292,7 +303,7 @@ impl Manager {
                         Entry { commit: Some(true), .. } => XaVerb::Commit,
                         Entry { .. } => XaVerb::Rollback,
                     };
-                    return self.decide(*tx, verb, line, around);
+                    return self.decide(*tx, verb, conn, around);
                 }
                 if self.left == 0 {
                     return Ok(());
@@ -300,48 +311,48 @@ impl Manager {
                 self.left -= 1;
                 self.tx = around.books.tx();
                 let branch = self.branch(self.tx);
-                controller::begins(self.tx, Some(&branch), self.host, around);
+                controller::record_begin(self.tx, Some(&branch), self.host, around);
                 self.state = State::Starting;
                 let timeout_ms = if self.draw.chance(15) { self.draw.range(1, 200) } else { 0 };
-                self.ask(line, self.tx, Verb::Start { flags: flags::NONE, timeout_ms }, around)
+                self.send_request(conn, self.tx, Verb::Start { flags: flags::NONE, timeout_ms }, around)
             }
-            State::Working(left) if self.work.is_whole() && self.draw.chance(6) => {
-                self.work.leaves(around);
+            State::Working(left) if self.work.is_at_message_boundary() && self.draw.chance(6) => {
+                self.work.leave_branch(around);
                 self.withdraw();
                 self.state = State::Suspending(left);
-                self.ask(line, tx, Verb::End(flags::SUSPEND), around)
+                self.send_request(conn, tx, Verb::End(flags::SUSPEND), around)
             }
-            State::Suspended(left, beats) => {
+            State::Suspended(left, offer_steps) => {
                 let offer = self.board.as_ref().and_then(Board::offer);
                 match offer.filter(|offer| offer.tx == tx && offer.suspended).map(|offer| offer.stage) {
                     Some(Stage::Taken) => Ok(()),
-                    Some(Stage::Open) if beats > 0 => {
-                        self.state = State::Suspended(left, beats - 1);
+                    Some(Stage::Open) if offer_steps > 0 => {
+                        self.state = State::Suspended(left, offer_steps - 1);
                         Ok(())
                     }
                     Some(Stage::Done) => {
                         self.withdraw();
-                        self.end(line, flags::SUCCESS, around)
+                        self.end(conn, flags::SUCCESS, around)
                     }
                     _ => {
                         self.withdraw();
                         if self.draw.chance(20) {
-                            return self.end(line, flags::SUCCESS, around);
+                            return self.end(conn, flags::SUCCESS, around);
                         }
                         self.state = State::Resuming(left);
-                        self.ask(line, tx, Verb::Start { flags: flags::RESUME, timeout_ms: 0 }, around)
+                        self.send_request(conn, tx, Verb::Start { flags: flags::RESUME, timeout_ms: 0 }, around)
                     }
                 }
             }
-            State::Working(0) if self.work.is_whole() => {
-                self.work.leaves(around);
+            State::Working(0) if self.work.is_at_message_boundary() => {
+                self.work.leave_branch(around);
                 let flags = if self.draw.chance(8) { flags::FAIL } else { flags::SUCCESS };
-                self.end(line, flags, around)
+                self.end(conn, flags, around)
             }
             State::Working(steps) => {
                 self.offer(false);
                 self.state = State::Working(steps.saturating_sub(1));
-                self.work.step(line, &mut self.draw, around)
+                self.work.step(conn, &mut self.draw, around)
             }
             // Usually wait for the helper to finish, but sometimes race with it.
             State::Preparing | State::Deciding(_, XaVerb::Commit)
@@ -352,27 +363,33 @@ impl Manager {
             State::Preparing => {
                 // Log before sending the prepare, so that the manager never loses track of a prepared branch.
                 self.log.insert(tx, Entry::default());
-                self.ask(line, tx, Verb::Prepare, around)
+                self.send_request(conn, tx, Verb::Prepare, around)
             }
-            State::Deciding(tx, verb) => self.decide(tx, verb, line, around),
+            State::Deciding(tx, verb) => self.decide(tx, verb, conn, around),
             State::Starting | State::Suspending(_) | State::Resuming(_) | State::Ending { .. } => Ok(()),
         }
     }
 
     /// Sends `xa_end` for the current branch.
-    fn end(&mut self, line: &mut Line, flags: u32, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn end(&mut self, conn: &mut ClientConnection, flags: u32, around: &mut Around<'_>) -> Result<(), Lost> {
         self.state = State::Ending { one_phase: self.draw.chance(15) };
-        self.ask(line, self.tx, Verb::End(flags), around)
+        self.send_request(conn, self.tx, Verb::End(flags), around)
     }
 
-    fn decide(&mut self, tx: u64, verb: XaVerb, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn decide(
+        &mut self,
+        tx: u64,
+        verb: XaVerb,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         self.state = State::Deciding(tx, verb);
         let verb = match verb {
             XaVerb::Commit => Verb::Commit { one_phase: !self.log.contains_key(&tx) },
             XaVerb::Forget => Verb::Forget,
             _ => Verb::Rollback,
         };
-        self.ask(line, tx, verb, around)
+        self.send_request(conn, tx, verb, around)
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
@@ -380,7 +397,7 @@ impl Manager {
         self.withdraw();
         self.controller.lost();
         self.work.lost(around);
-        self.wait(around);
+        self.schedule_next_step(around);
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
@@ -403,8 +420,8 @@ impl Manager {
     }
 
     /// Returns the number of outstanding sends and deliveries, plus one while a branch is in progress.
-    pub(super) fn open(&self) -> u64 {
-        self.work.open() + u64::from(!matches!(self.state, State::Idle | State::Recovering(_)))
+    pub(super) fn in_flight(&self) -> u64 {
+        self.work.in_flight() + u64::from(!matches!(self.state, State::Idle | State::Recovering(_)))
     }
 
     /// Returns whether all branches have run and none is in doubt.

@@ -169,7 +169,7 @@ impl Around<'_> {
 }
 
 /// A client's current connection.
-struct Line {
+struct ClientConnection {
     wire: Box<dyn Connection>,
     protocol: Protocol,
     /// One side has begun to close it.
@@ -177,7 +177,7 @@ struct Line {
     has_output: bool,
 }
 
-impl Line {
+impl ClientConnection {
     /// Closes the connection gracefully.
     fn close(&mut self, around: &Around<'_>) -> Result<(), Lost> {
         self.closing = true;
@@ -204,7 +204,7 @@ pub struct Person {
     pub idle_ms: u32,
     /// The lifecycle stage.
     pub stage: Stage,
-    line: Option<Line>,
+    conn: Option<ClientConnection>,
     /// The host's number for the current connection.
     pub stream: Option<usize>,
     /// The time of the next connection attempt.
@@ -229,7 +229,7 @@ impl Person {
             protocol: Protocol::Amqp,
             idle_ms: IDLE_MS,
             stage: Stage::Working,
-            line: None,
+            conn: None,
             stream: None,
             connects_at: Some(connects_at),
             asleep_until: 0,
@@ -260,7 +260,7 @@ impl Person {
             }
             Protocol::Stomp => Box::new(Stomp::new(client_id.as_deref(), idle_ms, now_ms)),
         };
-        self.line = Some(Line { wire, protocol: self.protocol, closing: false, has_output: true });
+        self.conn = Some(ClientConnection { wire, protocol: self.protocol, closing: false, has_output: true });
     }
 
     fn amqp_options(&mut self) -> Options {
@@ -289,24 +289,24 @@ impl Person {
 
     /// Returns whether the client has a connection.
     pub fn is_connected(&self) -> bool {
-        self.line.is_some()
+        self.conn.is_some()
     }
 
     /// Moves at most `limit` bytes for the broker to `out`.
     pub fn take_output(&mut self, out: &mut Vec<u8>, limit: usize) {
-        if let Some(line) = &mut self.line {
-            line.has_output = line.wire.take_output(out, limit);
+        if let Some(conn) = &mut self.conn {
+            conn.has_output = conn.wire.take_output(out, limit);
         }
     }
 
     /// Returns whether output remained after the latest [`Person::take_output`].
     pub fn has_output(&self) -> bool {
-        self.line.as_ref().is_some_and(|line| line.has_output)
+        self.conn.as_ref().is_some_and(|conn| conn.has_output)
     }
 
     /// Returns whether the host is to close the socket now.
     pub fn wants_close(&self) -> bool {
-        self.line.as_ref().is_some_and(|line| !line.has_output && line.wire.is_finished())
+        self.conn.as_ref().is_some_and(|conn| !conn.has_output && conn.wire.is_finished())
     }
 
     /// Makes the client close its connection gracefully and not reconnect.
@@ -318,8 +318,8 @@ impl Person {
 
     /// Handles the loss of the connection, and schedules a reconnect unless the client has finished.
     pub fn lost(&mut self, around: &mut Around<'_>) {
-        let Some(mut line) = self.line.take() else { return };
-        self.failover = line.wire.take_failover_state();
+        let Some(mut conn) = self.conn.take() else { return };
+        self.failover = conn.wire.take_failover_state();
         self.stream = None;
         self.asleep_until = 0;
         match &mut self.role {
@@ -354,7 +354,7 @@ impl Person {
             // No work remains, whether or not the connection closed gracefully.
             self.stage = Stage::Gone;
         } else {
-            let wait = if line.closing { self.draw.range(500, 60_000) } else { self.draw.range(1_000, 120_000) };
+            let wait = if conn.closing { self.draw.range(500, 60_000) } else { self.draw.range(1_000, 120_000) };
             self.connects_at = Some(around.now_us + wait);
         }
     }
@@ -366,30 +366,30 @@ impl Person {
 
     /// Returns whether there was an event.
     fn handle_events(&mut self, mut bytes: &[u8], around: &mut Around<'_>) -> Result<bool, Lost> {
-        let Some(line) = &mut self.line else { return Ok(false) };
+        let Some(conn) = &mut self.conn else { return Ok(false) };
         let mut has_event = false;
         loop {
-            let next = line.wire.next(&mut bytes, around.now_ms());
+            let next = conn.wire.next(&mut bytes, around.now_ms());
             // A protocol error is expected only by the client that violates the protocol.
             if let Some(failure) = next.as_ref().err().filter(|_| !matches!(self.role, Role::Annoy(_))) {
                 around.wrong.push(format!("{}: {failure}", self.name));
             }
             let Some(event) = next? else { return Ok(has_event) };
             has_event = true;
-            line.closing |= matches!(event, Event::Closed { .. });
+            conn.closing |= matches!(event, Event::Closed { .. });
             match &mut self.role {
-                Role::Produce(producer) => producer.on(line, event, around),
-                Role::Consume(consumer) => consumer.on(line, event, around),
+                Role::Produce(producer) => producer.on_event(conn, event, around),
+                Role::Consume(consumer) => consumer.on_event(conn, event, around),
                 Role::Annoy(_) => Ok(()),
-                Role::Browse(browser) => browser.on(line, event, around),
-                Role::Reply(replier) => replier.on(line, event, around),
-                Role::Rpc(rpc) => rpc.on(line, event),
-                Role::Transact(transactor) => transactor.on(line, event, around),
-                Role::Manage(manager) => manager.on(line, event, around),
-                Role::Help(helper) => helper.on(line, event, around),
-                Role::Publish(publisher) => publisher.on(event, around),
-                Role::Subscribe(subscriber) => subscriber.on(line, event, around),
-                Role::Script(scripted) => scripted.on(line, event, around),
+                Role::Browse(browser) => browser.on_event(conn, event, around),
+                Role::Reply(replier) => replier.on_event(conn, event, around),
+                Role::Rpc(rpc) => rpc.on_event(conn, event),
+                Role::Transact(transactor) => transactor.on_event(conn, event, around),
+                Role::Manage(manager) => manager.on_event(conn, event, around),
+                Role::Help(helper) => helper.on_event(conn, event, around),
+                Role::Publish(publisher) => publisher.on_event(event, around),
+                Role::Subscribe(subscriber) => subscriber.on_event(conn, event, around),
+                Role::Script(scripted) => scripted.on_event(conn, event, around),
             }?;
         }
     }
@@ -403,30 +403,30 @@ impl Person {
         self.tick(around);
         // A library answers some requests without the broker.
         while self.act_once(around)? && self.handle_events(&[], around)? {}
-        self.line.as_mut().map_or(Ok(()), |line| line.wire.flush(around.now_ms()))
+        self.conn.as_mut().map_or(Ok(()), |conn| conn.wire.flush(around.now_ms()))
     }
 
     /// Returns whether the role could act.
     fn act_once(&mut self, around: &mut Around<'_>) -> Result<bool, Lost> {
-        let Some(line) = self.line.as_mut().filter(|line| !line.closing && line.wire.is_open()) else {
+        let Some(conn) = self.conn.as_mut().filter(|conn| !conn.closing && conn.wire.is_open()) else {
             return Ok(false);
         };
         let leaving = self.stage == Stage::Leaving;
         match &mut self.role {
-            Role::Produce(producer) => producer.act(line, leaving, around),
+            Role::Produce(producer) => producer.act(conn, leaving, around),
             Role::Consume(consumer) => {
-                consumer.act(line, leaving, around).map(|until| self.asleep_until = self.asleep_until.max(until))
+                consumer.act(conn, leaving, around).map(|until| self.asleep_until = self.asleep_until.max(until))
             }
-            Role::Annoy(hostile) => hostile.act(line, leaving, around),
-            Role::Browse(browser) => browser.act(line, leaving, around),
-            Role::Reply(replier) => replier.act(line, leaving, around),
-            Role::Rpc(rpc) => rpc.act(line, leaving, around),
-            Role::Transact(transactor) => transactor.act(line, leaving, around),
-            Role::Manage(manager) => manager.act(line, leaving, around),
-            Role::Help(helper) => helper.act(line, leaving, around),
-            Role::Publish(publisher) => publisher.act(line, leaving, around),
-            Role::Subscribe(subscriber) => subscriber.act(line, leaving, around),
-            Role::Script(scripted) => scripted.act(line, leaving, around),
+            Role::Annoy(hostile) => hostile.act(conn, leaving, around),
+            Role::Browse(browser) => browser.act(conn, leaving, around),
+            Role::Reply(replier) => replier.act(conn, leaving, around),
+            Role::Rpc(rpc) => rpc.act(conn, leaving, around),
+            Role::Transact(transactor) => transactor.act(conn, leaving, around),
+            Role::Manage(manager) => manager.act(conn, leaving, around),
+            Role::Help(helper) => helper.act(conn, leaving, around),
+            Role::Publish(publisher) => publisher.act(conn, leaving, around),
+            Role::Subscribe(subscriber) => subscriber.act(conn, leaving, around),
+            Role::Script(scripted) => scripted.act(conn, leaving, around),
         }
         .map(|()| true)
     }
@@ -466,15 +466,15 @@ impl Person {
             return None;
         }
         let tick = self.ticks().then_some(self.ticked_at + TICK_US);
-        let Some(line) = &self.line else {
+        let Some(conn) = &self.conn else {
             return [self.connects_at, tick].into_iter().flatten().min();
         };
         if self.asleep_until > now_us {
             return Some(self.asleep_until);
         }
-        let timer = line.wire.deadline_ms().map(|ms| ms * 1000);
+        let timer = conn.wire.deadline_ms().map(|ms| ms * 1000);
         let own = match &self.role {
-            _ if line.closing || !line.wire.is_open() => None,
+            _ if conn.closing || !conn.wire.is_open() => None,
             Role::Produce(producer) => producer.next_at(),
             Role::Consume(consumer) => consumer.next_at(),
             Role::Annoy(hostile) => hostile.next_at(),
@@ -494,9 +494,9 @@ impl Person {
 
     /// Returns a short description of the client's state.
     pub fn state(&self) -> String {
-        let line = match &self.line {
+        let line = match &self.conn {
             None => format!("connects at {:?}", self.connects_at),
-            Some(line) => format!("open {}, closing {}", line.wire.is_open(), line.closing),
+            Some(conn) => format!("open {}, closing {}", conn.wire.is_open(), conn.closing),
         };
         let what = match &self.role {
             Role::Produce(_) => "produces",
@@ -524,17 +524,17 @@ impl Person {
     pub fn in_flight(&self) -> u64 {
         match &self.role {
             Role::Produce(producer) => producer.unconfirmed(),
-            Role::Consume(consumer) => consumer.open(),
+            Role::Consume(consumer) => consumer.in_flight(),
             Role::Annoy(_)
             | Role::Browse(_)
             | Role::Reply(_)
             | Role::Rpc(_)
             | Role::Publish(_)
             | Role::Subscribe(_) => 0,
-            Role::Transact(transactor) => transactor.open(),
-            Role::Manage(manager) => manager.open(),
-            Role::Help(helper) => helper.open(),
-            Role::Script(scripted) => scripted.open(),
+            Role::Transact(transactor) => transactor.in_flight(),
+            Role::Manage(manager) => manager.in_flight(),
+            Role::Help(helper) => helper.in_flight(),
+            Role::Script(scripted) => scripted.in_flight(),
         }
     }
 

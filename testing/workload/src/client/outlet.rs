@@ -1,7 +1,7 @@
 //! A producer link across reattaches: its sends, their confirms, and when each is recorded.
 
 use super::controller::Tx;
-use super::{Around, Line, Lost, Queue};
+use super::{Around, ClientConnection, Lost, Queue};
 use crate::Protocol;
 use crate::draw::Draw;
 use crate::message::{Habits, Outgoing, Shape};
@@ -28,19 +28,19 @@ pub struct Out {
     waiting: u64,
     /// A message is only partly in the output.
     is_partial: bool,
-    numbers: Option<Box<Numbers>>,
+    resend_state: Option<Box<ResendState>>,
 }
 
 /// The state of a link that resends after reattaching, deduplicated by sequence number or duplicate id. The link and
 /// its messages keep their identities in the history.
-struct Numbers {
+struct ResendState {
     numbering: Numbering,
     /// Each message carries its id as a duplicate id, and the broker gets no sequence numbers.
-    ids: bool,
+    uses_duplicate_ids: bool,
     /// The shape of each unconfirmed message, and whether it was sent on an earlier attachment.
     shapes: BTreeMap<u64, (Shape, bool)>,
     /// The sequence numbers to resend, in ascending order.
-    again: VecDeque<u64>,
+    resend: VecDeque<u64>,
 }
 
 impl Out {
@@ -60,61 +60,69 @@ impl Out {
             unconfirmed,
             waiting: 0,
             is_partial: false,
-            numbers: None,
+            resend_state: None,
         }
     }
 
     /// Enables resending with sequence numbers. All messages are then persistent and sent unsettled, and resends keep
     /// their order. Only AMQP has sequence numbers, so nothing is resent over other protocols.
     pub fn numbered(self, producer: [u8; 16]) -> Out {
-        self.known(producer, false)
+        self.with_resends(producer, false)
     }
 
     /// Enables resending like [`Out::numbered`], but with the duplicate ids that third-party clients use.
     pub fn identified(self) -> Out {
-        self.known([0; 16], true)
+        self.with_resends([0; 16], true)
     }
 
-    fn known(mut self, producer: [u8; 16], ids: bool) -> Out {
+    fn with_resends(mut self, producer: [u8; 16], uses_duplicate_ids: bool) -> Out {
         (self.habits.volatile, self.habits.settled) = (0, 0);
-        let (numbering, shapes, again) = (Numbering::new(producer), BTreeMap::new(), VecDeque::new());
-        self.numbers = Some(Box::new(Numbers { numbering, ids, shapes, again }));
+        let (numbering, shapes, resend) = (Numbering::new(producer), BTreeMap::new(), VecDeque::new());
+        self.resend_state = Some(Box::new(ResendState { numbering, uses_duplicate_ids, shapes, resend }));
         self
     }
 
     /// Returns the numbering to send to the broker, if any.
     fn numbering(&self) -> Option<&Numbering> {
-        self.numbers.as_ref().filter(|numbers| !numbers.ids).map(|numbers| &numbers.numbering)
+        self.resend_state
+            .as_ref()
+            .filter(|resend_state| !resend_state.uses_duplicate_ids)
+            .map(|resend_state| &resend_state.numbering)
     }
 
-    pub(super) fn attach(&mut self, line: &mut Line, link: u64, around: &mut Around<'_>) -> Result<(), Lost> {
-        self.numbers.take_if(|numbers| !numbers.ids && line.protocol != Protocol::Amqp);
-        if self.numbers.is_none() || self.next == 0 {
+    pub(super) fn attach(
+        &mut self,
+        conn: &mut ClientConnection,
+        link: u64,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.resend_state.take_if(|resend_state| !resend_state.uses_duplicate_ids && conn.protocol != Protocol::Amqp);
+        if self.resend_state.is_none() || self.next == 0 {
             self.producer = around.books.link();
         }
-        (self.link, self.protocol) = (Some(link), line.protocol);
-        line.wire.open_sender(link, &self.queue.name, self.numbering())
+        (self.link, self.protocol) = (Some(link), conn.protocol);
+        conn.wire.open_sender(link, &self.queue.name, self.numbering())
     }
 
     /// Sends up to `limit` messages, as the window and credit allow. Returns the number sent.
     pub(super) fn send(
         &mut self,
-        line: &mut Line,
-        most: u64,
+        conn: &mut ClientConnection,
+        limit: u64,
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> Result<u64, Lost> {
-        self.push(line)?;
+        self.push(conn)?;
         let mut sent = 0;
-        while sent < most && self.waiting < self.window as u64 && self.can_send(line) {
-            if let Some(numbers) = &mut self.numbers
-                && let Some(sequence) = numbers.again.pop_front()
+        while sent < limit && self.waiting < self.window as u64 && self.can_send(conn) {
+            if let Some(resend_state) = &mut self.resend_state
+                && let Some(sequence) = resend_state.resend.pop_front()
             {
-                let (shape, _) = numbers.shapes[&sequence];
-                self.transmit(line, sequence, shape, around)?;
+                let (shape, _) = resend_state.shapes[&sequence];
+                self.transmit(conn, sequence, shape, around)?;
             } else if self.next < self.until {
                 let shape = self.habits.draw(draw);
-                self.send_new(line, shape, around)?;
+                self.send_new(conn, shape, around)?;
             } else {
                 break;
             }
@@ -124,43 +132,54 @@ impl Out {
     }
 
     /// Sends one message of this shape. Returns false if the link cannot send yet.
-    pub(super) fn send_one(&mut self, line: &mut Line, shape: Shape, around: &mut Around<'_>) -> Result<bool, Lost> {
-        self.push(line)?;
-        let can_send = self.can_send(line);
+    pub(super) fn send_one(
+        &mut self,
+        conn: &mut ClientConnection,
+        shape: Shape,
+        around: &mut Around<'_>,
+    ) -> Result<bool, Lost> {
+        self.push(conn)?;
+        let can_send = self.can_send(conn);
         if can_send {
-            self.send_new(line, shape, around)?;
+            self.send_new(conn, shape, around)?;
         }
         Ok(can_send)
     }
 
-    fn can_send(&self, line: &Line) -> bool {
-        !self.is_partial && self.link.is_some_and(|link| line.wire.can_send(link))
+    fn can_send(&self, conn: &ClientConnection) -> bool {
+        !self.is_partial && self.link.is_some_and(|link| conn.wire.can_send(link))
     }
 
     /// Continues a message that is only partly in the output.
-    pub(super) fn push(&mut self, line: &mut Line) -> Result<(), Lost> {
+    pub(super) fn push(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
         if let Some(link) = self.link.filter(|_| self.is_partial) {
-            self.is_partial = !line.wire.resume(link)?;
+            self.is_partial = !conn.wire.resume(link)?;
         }
         Ok(())
     }
 
-    fn send_new(&mut self, line: &mut Line, shape: Shape, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn send_new(&mut self, conn: &mut ClientConnection, shape: Shape, around: &mut Around<'_>) -> Result<(), Lost> {
         let sequence = self.next;
         self.next += 1;
-        if let Some(numbers) = &mut self.numbers {
-            let drawn = numbers.numbering.draw();
+        if let Some(resend_state) = &mut self.resend_state {
+            let drawn = resend_state.numbering.draw();
             debug_assert_eq!(drawn, sequence, "a message's number is its place among all of its link");
-            numbers.shapes.insert(sequence, (shape, false));
+            resend_state.shapes.insert(sequence, (shape, false));
         }
-        self.transmit(line, sequence, shape, around)
+        self.transmit(conn, sequence, shape, around)
     }
 
     /// Passes a message to the connection, and records it unless it was sent before.
-    fn transmit(&mut self, line: &mut Line, sequence: u64, shape: Shape, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn transmit(
+        &mut self,
+        conn: &mut ClientConnection,
+        sequence: u64,
+        shape: Shape,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let (id, now_ms) = (MessageId::new(self.producer, sequence), around.now_ms());
-        let (message, crc) = around.press.make(id, shape, &self.queue.name, line.protocol, now_ms);
-        if self.numbers.as_ref().is_none_or(|numbers| !numbers.shapes[&sequence].1) {
+        let (message, crc) = around.press.make(id, shape, &self.queue.name, conn.protocol, now_ms);
+        if self.resend_state.as_ref().is_none_or(|resend_state| !resend_state.shapes[&sequence].1) {
             if message.times.ttl_ms > 0 {
                 around.books.contents.may_expire(id);
             }
@@ -182,16 +201,16 @@ impl Out {
             self.waiting += 1;
         }
         let message = Outgoing {
-            has_duplicate_id: self.numbers.as_ref().is_some_and(|numbers| numbers.ids),
+            has_duplicate_id: self.resend_state.as_ref().is_some_and(|resend_state| resend_state.uses_duplicate_ids),
             numbering: self.numbering(),
             tx: self.tx.as_ref().map(|tx| &tx.id[..]),
             ..message
         };
-        self.is_partial = !line.wire.send(self.link.expect("the link can send"), &message)?;
+        self.is_partial = !conn.wire.send(self.link.expect("the link can send"), &message)?;
         Ok(())
     }
 
-    pub(super) fn answered(&mut self, sequence: u64, decision: Decision, reason: &str, around: &mut Around<'_>) {
+    pub(super) fn on_outcome(&mut self, sequence: u64, decision: Decision, reason: &str, around: &mut Around<'_>) {
         let at = self.unconfirmed.binary_search_by_key(&sequence, |(sequence, _)| *sequence);
         let Some(slot) = at.ok().and_then(|at| self.unconfirmed.get_mut(at)).filter(|slot| !slot.1) else {
             around.wrong.push(format!("an outcome for message {sequence}, which waits for none"));
@@ -203,17 +222,17 @@ impl Out {
             self.unconfirmed.pop_front();
         }
         let message = MessageId::new(self.producer, sequence);
-        let mut again = false;
-        if let Some(numbers) = &mut self.numbers {
-            numbers.numbering.done(sequence);
-            again = numbers.shapes.remove(&sequence).is_some_and(|(_, again)| again);
+        let mut resend = false;
+        if let Some(resend_state) = &mut self.resend_state {
+            resend_state.numbering.done(sequence);
+            resend = resend_state.shapes.remove(&sequence).is_some_and(|(_, resend)| resend);
         }
         // These rejections leave open whether the first copy was stored. OpenWire and STOMP have no error conditions to
         // distinguish them.
         let leaves_doubt = self.protocol != Protocol::Amqp || [DEDUP_LOST, "amqp:resource-deleted"].contains(&reason);
         let event = match decision {
             Decision::Accepted | Decision::Transactional => Event::SentOk { message },
-            _ if again && leaves_doubt => Event::SentUnknown { message },
+            _ if resend && leaves_doubt => Event::SentUnknown { message },
             _ => Event::SentRejected { message, reason },
         };
         around.put(&event);
@@ -221,9 +240,9 @@ impl Out {
 
     /// Handles the loss of the link, recording the outcome of each unconfirmed send as unknown.
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        if let Some(numbers) = &mut self.numbers {
-            numbers.again = numbers.numbering.unconfirmed().collect();
-            numbers.shapes.values_mut().for_each(|(_, again)| *again = true);
+        if let Some(resend_state) = &mut self.resend_state {
+            resend_state.resend = resend_state.numbering.unconfirmed().collect();
+            resend_state.shapes.values_mut().for_each(|(_, resend)| *resend = true);
         }
         for (sequence, answered) in self.unconfirmed.drain(..) {
             if !answered {
@@ -255,12 +274,12 @@ impl Out {
     }
 
     /// Returns whether no message is partly sent.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_at_message_boundary(&self) -> bool {
         !self.is_partial
     }
 
     pub(super) fn is_sent(&self) -> bool {
-        let again = self.numbers.as_ref().is_some_and(|numbers| !numbers.again.is_empty());
-        self.next >= self.until && !self.is_partial && !again
+        let resend = self.resend_state.as_ref().is_some_and(|resend_state| !resend_state.resend.is_empty());
+        self.next >= self.until && !self.is_partial && !resend
     }
 }

@@ -2,39 +2,53 @@
 //! gracefully.
 
 use super::outlet::Out;
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection::Event;
 use crate::draw::Draw;
 
 /// A client that sends bursts of messages on one or more links.
 pub struct Producer {
-    outs: Vec<Out>,
+    senders: Vec<Out>,
     draw: Draw,
-    /// The approximate number of messages per link in a burst. Bursts are about `beat_us` apart.
+    /// The approximate number of messages per link in a burst. Bursts are about `interval_us` apart.
     burst: u64,
-    beat_us: u64,
+    interval_us: u64,
     left: u64,
-    next_beat: u64,
+    next_burst_at: u64,
     /// When to close the connection gracefully and reconnect.
-    mischief_at: u64,
-    mischief_every: u64,
+    disruption_at: u64,
+    disruption_interval_us: u64,
 }
 
 impl Producer {
-    /// Returns a producer that sends about `burst` messages on each link every `beat_us`.
-    pub fn new(outs: Vec<Out>, draw: Draw, burst: u64, beat_us: u64, mischief_every: u64) -> Producer {
-        Producer { outs, draw, burst, beat_us, left: 0, next_beat: 0, mischief_at: mischief_every, mischief_every }
+    /// Returns a producer that sends about `burst` messages on each link every `interval_us`.
+    pub fn new(senders: Vec<Out>, draw: Draw, burst: u64, interval_us: u64, disruption_interval_us: u64) -> Producer {
+        Producer {
+            senders,
+            draw,
+            burst,
+            interval_us,
+            left: 0,
+            next_burst_at: 0,
+            disruption_at: disruption_interval_us,
+            disruption_interval_us,
+        }
     }
 
-    pub(super) fn on(&mut self, line: &mut Line, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn on_event(
+        &mut self,
+        conn: &mut ClientConnection,
+        event: Event,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         match event {
             Event::Opened { .. } => {
-                for (link, out) in self.outs.iter_mut().enumerate() {
-                    out.attach(line, link as u64, around)?;
+                for (link, out) in self.senders.iter_mut().enumerate() {
+                    out.attach(conn, link as u64, around)?;
                 }
             }
-            Event::Outcome { link, sequence, decision, reason } if self.outs[link as usize].link.is_some() => {
-                self.outs[link as usize].answered(sequence, decision, &reason, around);
+            Event::Outcome { link, sequence, decision, reason } if self.senders[link as usize].link.is_some() => {
+                self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
             }
             Event::LinkEnded { error, .. } => return Err(format!("the broker ended a producer's link: {error:?}")),
             Event::SessionEnded { error } => return Err(format!("the broker ended a session: {error:?}")),
@@ -43,57 +57,63 @@ impl Producer {
         Ok(())
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
-        if around.now_us >= self.next_beat {
-            self.next_beat = around.now_us + self.draw.range(self.beat_us / 2, self.beat_us * 3 / 2);
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        if around.now_us >= self.next_burst_at {
+            self.next_burst_at = around.now_us + self.draw.range(self.interval_us / 2, self.interval_us * 3 / 2);
             self.left = self.draw.range(1, self.burst * 2);
         }
-        let mut most = self.left;
-        for out in &mut self.outs {
-            most = most.min(self.left - out.send(line, self.left, &mut self.draw, around)?);
+        let mut limit = self.left;
+        for out in &mut self.senders {
+            limit = limit.min(self.left - out.send(conn, self.left, &mut self.draw, around)?);
         }
-        self.left = most;
-        let answered = self.outs.iter().all(|out| out.unconfirmed() == 0);
-        if leaving && (answered || !self.outs.iter().all(Out::is_sent)) {
-            self.close(line, around)?;
-        } else if around.now_us >= self.mischief_at {
-            self.mischief_at = around.now_us + self.draw.range(self.mischief_every / 2, self.mischief_every * 2);
-            self.close(line, around)?;
+        self.left = limit;
+        let answered = self.senders.iter().all(|out| out.unconfirmed() == 0);
+        if leaving && (answered || !self.senders.iter().all(Out::is_sent)) {
+            self.close(conn, around)?;
+        } else if around.now_us >= self.disruption_at {
+            self.disruption_at =
+                around.now_us + self.draw.range(self.disruption_interval_us / 2, self.disruption_interval_us * 2);
+            self.close(conn, around)?;
         }
         Ok(())
     }
 
-    fn close(&mut self, line: &mut Line, around: &mut Around<'_>) -> Result<(), Lost> {
-        for out in &mut self.outs {
+    fn close(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
+        for out in &mut self.senders {
             out.lost(around);
         }
-        line.close(around)
+        conn.close(around)
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        for out in &mut self.outs {
+        for out in &mut self.senders {
             out.lost(around);
         }
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
-        (!self.outs.iter().all(Out::is_sent)).then_some(self.next_beat)
+        (!self.senders.iter().all(Out::is_sent)).then_some(self.next_burst_at)
     }
 
     /// Adds to the number of messages to send on each link.
     pub fn more(&mut self, messages: u64) {
-        self.outs.iter_mut().for_each(|out| out.more(messages));
+        self.senders.iter_mut().for_each(|out| out.more(messages));
     }
 
     pub(super) fn wind_down(&mut self) {
-        self.outs.iter_mut().for_each(Out::wind_down);
+        self.senders.iter_mut().for_each(Out::wind_down);
     }
 
     pub(super) fn unconfirmed(&self) -> u64 {
-        self.outs.iter().map(Out::unconfirmed).sum()
+        self.senders.iter().map(Out::unconfirmed).sum()
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.outs.iter().all(|out| out.is_sent() && out.unconfirmed() == 0)
+        self.senders.iter().all(|out| out.is_sent() && out.unconfirmed() == 0)
     }
 }

@@ -1,7 +1,7 @@
 //! A client that publishes to the topic in bursts, some of them local transactions.
 
 use super::controller::{Controller, Said};
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection::Event;
 use crate::draw::Draw;
 use crate::message::{Outgoing, Shape};
@@ -15,7 +15,7 @@ use std::ops::Range;
 const LINK: u64 = 0;
 
 /// The first sequence number of the messages whose outcome is ignored: probes, and those in a transaction.
-const UNJUDGED: u64 = 1 << 32;
+const FIRST_UNCHECKED: u64 = 1 << 32;
 
 const PROBE_EVERY_US: u64 = 50_000;
 
@@ -47,7 +47,7 @@ pub struct Publisher {
     /// The link's number for the oracle.
     link: Option<u32>,
     /// The number of ids allocated for messages whose outcome is ignored.
-    unjudged: u64,
+    unchecked: u64,
     controller: Controller,
     step: Step,
     unconfirmed: u64,
@@ -65,17 +65,17 @@ impl Publisher {
             pause_us,
             next_at: 0,
             link: None,
-            unjudged: 0,
+            unchecked: 0,
             controller,
             step,
             unconfirmed: 0,
         }
     }
 
-    pub(super) fn on(&mut self, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn on_event(&mut self, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
         let (said, link) = match (event, self.link) {
             (Event::Answer { said, .. }, Some(link)) if self.controller.on_answer() => (said, link),
-            (Event::Outcome { sequence: number @ ..UNJUDGED, decision, .. }, _) => {
+            (Event::Outcome { sequence: number @ ..FIRST_UNCHECKED, decision, .. }, _) => {
                 record_answer(around, number..number + 1, decision == Decision::Accepted);
                 self.unconfirmed -= 1;
                 return Ok(());
@@ -97,65 +97,76 @@ impl Publisher {
         Ok(())
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
-            return line.close(around);
+            return conn.close(around);
         }
         let Some(link) = self.link else {
             self.link = Some(around.books.link());
-            line.wire.open_sender(LINK, TOPIC, None)?;
-            return self.controller.attach(line, false);
+            conn.wire.open_sender(LINK, TOPIC, None)?;
+            return self.controller.attach(conn, false);
         };
-        if !line.wire.resume(LINK)? {
+        if !conn.wire.resume(LINK)? {
             return Ok(());
         }
         if self.next_at().is_some_and(|at| at <= around.now_us) {
-            return self.begin_burst(line, link, around);
+            return self.begin_burst(conn, link, around);
         }
-        self.continue_transaction(line, link)
+        self.continue_transaction(conn, link)
     }
 
-    fn next_unjudged(&mut self, link: u32) -> MessageId {
-        self.unjudged += 1;
-        MessageId::new(link, UNJUDGED + self.unjudged)
+    fn next_unchecked_id(&mut self, link: u32) -> MessageId {
+        self.unchecked += 1;
+        MessageId::new(link, FIRST_UNCHECKED + self.unchecked)
     }
 
     /// Until all subscriptions are known to get this broker's messages, only probes are sent.
-    fn begin_burst(&mut self, line: &mut Line, link: u32, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn begin_burst(&mut self, conn: &mut ClientConnection, link: u32, around: &mut Around<'_>) -> Result<(), Lost> {
         let topics = &around.books.topics;
         if !topics.listeners.iter().all(|listener| listener.is_subscribed && listener.reached_from.contains(&self.host))
         {
             self.next_at = around.now_us + PROBE_EVERY_US;
-            if topics.are_subscribed() && line.wire.can_send(LINK) {
-                send(line, self.next_unjudged(link), FanOut::priority(0), &[PROBE, &[self.host as u8]].concat(), None)?;
+            if topics.are_subscribed() && conn.wire.can_send(LINK) {
+                send(
+                    conn,
+                    self.next_unchecked_id(link),
+                    FanOut::priority(0),
+                    &[PROBE, &[self.host as u8]].concat(),
+                    None,
+                )?;
             }
             return Ok(());
         }
         self.next_at = around.now_us + self.draw.range(1, self.pause_us);
-        if self.controller.is_free(line) && self.draw.chance(self.transacted) {
+        if self.controller.is_free(conn) && self.draw.chance(self.transacted) {
             self.step = Step::Declaring;
-            return self.controller.ask(line, &Request::Declare);
+            return self.controller.send_request(conn, &Request::Declare);
         }
         let end = self.left - self.burst();
-        while self.left > end && line.wire.can_send(LINK) {
+        while self.left > end && conn.wire.can_send(LINK) {
             let number = record_send(around, link, 1).start;
-            send(line, MessageId::new(link, number), FanOut::priority(number), &FanOut::body(number), None)?;
+            send(conn, MessageId::new(link, number), FanOut::priority(number), &FanOut::body(number), None)?;
             (self.left, self.unconfirmed) = (self.left - 1, self.unconfirmed + 1);
         }
         Ok(())
     }
 
-    fn continue_transaction(&mut self, line: &mut Line, link: u32) -> Result<(), Lost> {
-        while line.wire.can_send(LINK) {
-            let id = self.next_unjudged(link);
+    fn continue_transaction(&mut self, conn: &mut ClientConnection, link: u32) -> Result<(), Lost> {
+        while conn.wire.can_send(LINK) {
+            let id = self.next_unchecked_id(link);
             let Step::Sending { txn, unsent, .. } = &mut self.step else { return Ok(()) };
             let Some(number) = unsent.next() else { break };
-            send(line, id, FanOut::priority(number), &FanOut::body(number), Some(txn))?;
+            send(conn, id, FanOut::priority(number), &FanOut::body(number), Some(txn))?;
         }
         let Step::Sending { txn, first, unsent } = &self.step else { return Ok(()) };
-        if unsent.is_empty() && self.controller.is_free(line) {
+        if unsent.is_empty() && self.controller.is_free(conn) {
             let commits = self.draw.chance(80);
-            self.controller.ask(line, &Request::Discharge(Discharge { txn_id: txn, fail: !commits }))?;
+            self.controller.send_request(conn, &Request::Discharge(Discharge { txn_id: txn, fail: !commits }))?;
             self.step = Step::Discharging { numbers: *first..unsent.end, commits };
         }
         Ok(())
@@ -199,7 +210,7 @@ fn record_answer(around: &mut Around<'_>, numbers: Range<u64>, is_stored: bool) 
     }
 }
 
-fn send(line: &mut Line, id: MessageId, priority: u8, body: &[u8], tx: Option<&[u8]>) -> Result<(), Lost> {
+fn send(conn: &mut ClientConnection, id: MessageId, priority: u8, body: &[u8], tx: Option<&[u8]>) -> Result<(), Lost> {
     let shape = Shape { size: body.len(), priority, ..Shape::default() };
-    line.wire.send(LINK, &Outgoing::new(id, shape, body).within(tx)).map(drop)
+    conn.wire.send(LINK, &Outgoing::new(id, shape, body).within(tx)).map(drop)
 }

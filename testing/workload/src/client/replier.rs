@@ -3,7 +3,7 @@
 //! Such messages may be lost with their destination, so they stay out of the history. None may arrive twice or at
 //! another address.
 
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection::{Connection, Event};
 use crate::draw::Draw;
 use packhorse_client_core::Limits;
@@ -42,9 +42,14 @@ impl Replier {
         Replier { log, draw, address: String::new(), steps_left: 80, next_at: 0 }
     }
 
-    pub(super) fn on(&mut self, line: &mut Line, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn on_event(
+        &mut self,
+        conn: &mut ClientConnection,
+        event: Event,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         match event {
-            Event::Opened { .. } => self.attach(line)?,
+            Event::Opened { .. } => self.attach(conn)?,
             Event::Attached { temporary: Some(address), .. } => {
                 self.address.clone_from(&address);
                 self.log.borrow_mut().addresses.push(address);
@@ -70,7 +75,7 @@ impl Replier {
         Ok(())
     }
 
-    fn attach(&mut self, line: &mut Line) -> Result<(), Lost> {
+    fn attach(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
         let capabilities = Symbols::one(if self.draw.chance(70) { "temporary-queue" } else { "temporary-topic" });
         let source = Some(Source { dynamic: true, capabilities, ..Source::default() });
         let attach = Attach {
@@ -80,32 +85,37 @@ impl Replier {
             source,
             ..Attach::default()
         };
-        let amqp = line.amqp();
+        let amqp = conn.amqp();
         amqp.attach(INPUT, &attach)?;
         // With little credit, a backlog builds up and is spilled to the store.
         amqp.grant(INPUT, if self.draw.chance(70) { 1_000 } else { 2 })?;
         amqp.open_relay(RELAY)
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
-            return line.close(around);
+            return conn.close(around);
         }
         if self.next_at().is_none_or(|at| around.now_us < at) {
             return Ok(());
         }
         (self.steps_left, self.next_at) = (self.steps_left - 1, around.now_us + self.draw.range(1_000, 60_000));
-        if self.draw.chance(5) { line.close(around) } else { self.send(line) }
+        if self.draw.chance(5) { conn.close(around) } else { self.send(conn) }
     }
 
-    fn send(&mut self, line: &mut Line) -> Result<(), Lost> {
+    fn send(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
         let mut log = self.log.borrow_mut();
         let to = log.addresses.iter().nth_back(self.draw.below(4)).cloned();
         let Some(to) = to else { return Ok(()) };
         let (subject, mut message) = (self.draw.number().to_string(), Vec::new());
         Properties { to: Some(&to), subject: Some(&subject), ..Properties::default() }.encode(&mut message);
         write_data(&mut message, &vec![0; self.draw.below(3_000)]);
-        if line.amqp().send_bytes(RELAY, 0, &message, None)? {
+        if conn.amqp().send_bytes(RELAY, 0, &message, None)? {
             log.outstanding.insert((to, subject));
         }
         Ok(())

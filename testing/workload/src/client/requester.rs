@@ -1,7 +1,7 @@
 //! The two ends of request/reply, for scripts. Their messages stay out of the history.
 
 use super::replier::{INPUT, RELAY};
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection::{Connection, Event};
 use packhorse_client_core::Limits;
 use packhorse_client_core::codec::{Attach, Properties, Role, SenderSettleMode, Source};
@@ -30,9 +30,9 @@ impl Rpc {
         Rpc { queue: queue.into(), is_responder, ..Rpc::default() }
     }
 
-    pub(super) fn on(&mut self, line: &mut Line, event: Event) -> Result<(), Lost> {
+    pub(super) fn on_event(&mut self, conn: &mut ClientConnection, event: Event) -> Result<(), Lost> {
         match event {
-            Event::Opened { .. } => self.attach(line)?,
+            Event::Opened { .. } => self.attach(conn)?,
             Event::Attached { temporary: Some(address), .. } => {
                 self.address.clone_from(&address);
                 self.unsent.push_back((self.queue.clone(), address));
@@ -55,7 +55,7 @@ impl Rpc {
         Ok(())
     }
 
-    fn attach(&mut self, line: &mut Line) -> Result<(), Lost> {
+    fn attach(&mut self, conn: &mut ClientConnection) -> Result<(), Lost> {
         let address = self.is_responder.then_some(self.queue.as_str());
         let attach = Attach {
             name: "in",
@@ -64,21 +64,26 @@ impl Rpc {
             source: Some(Source { address, dynamic: address.is_none(), ..Source::default() }),
             ..Attach::default()
         };
-        let amqp = line.amqp();
+        let amqp = conn.amqp();
         amqp.attach(INPUT, &attach)?;
         amqp.grant(INPUT, 10_000)?;
         amqp.open_relay(RELAY)
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
-            return line.close(around);
+            return conn.close(around);
         }
         while let Some((to, reply_to)) = self.unsent.front() {
             let mut message = Vec::new();
             Properties { to: Some(to), reply_to: Some(reply_to), ..Properties::default() }.encode(&mut message);
             write_data(&mut message, &[0; 100]);
-            if !line.amqp().send_bytes(RELAY, 0, &message, None)? {
+            if !conn.amqp().send_bytes(RELAY, 0, &message, None)? {
                 break;
             }
             self.unsent.pop_front();

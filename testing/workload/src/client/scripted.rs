@@ -1,9 +1,9 @@
 //! A client that acts only on the commands of a script. It records the same history as other clients.
 
-use super::controller::{TOKEN, Tx};
+use super::controller::{FIRST_CONTROLLER_LINK, Tx};
 use super::desk::{Desk, Identity, Question};
-use super::intake::reason_of;
-use super::{Around, In, Line, Lost, Manner, Out, Queue, Use};
+use super::intake::dead_letter_reason;
+use super::{Around, ClientConnection, In, Lost, Manner, Out, Queue, Use};
 use crate::connection::{self, Receiver};
 use crate::matching::Terms;
 use crate::message::{Habits, Shape};
@@ -66,8 +66,8 @@ pub struct Got {
 /// A client that executes a script's commands in order and keeps their results.
 #[derive(Default)]
 pub struct Scripted {
-    outs: Vec<Out>,
-    ins: Vec<In>,
+    senders: Vec<Out>,
+    receivers: Vec<In>,
     /// The commands left to execute.
     pub orders: VecDeque<Order>,
     /// The deliveries of each consuming link, in order.
@@ -81,7 +81,7 @@ pub struct Scripted {
     /// The named-commit state to announce in the `open` frame.
     pub commits: Option<Commits>,
     broker: Option<[u8; 16]>,
-    dice: Option<crate::draw::Draw>,
+    draw: Option<crate::draw::Draw>,
 }
 
 /// The messages seen by a browsing link.
@@ -93,18 +93,18 @@ pub struct Shown {
 
 impl Scripted {
     /// Returns a client with no commands queued.
-    pub fn new(dice: crate::draw::Draw, commits: Option<Commits>) -> Scripted {
-        Scripted { dice: Some(dice), commits, ..Scripted::default() }
+    pub fn new(draw: crate::draw::Draw, commits: Option<Commits>) -> Scripted {
+        Scripted { draw: Some(draw), commits, ..Scripted::default() }
     }
 
     /// Returns the number of a producing link in the history.
     pub fn producer(&self, out: usize) -> Option<u32> {
-        self.outs.get(out).map(Out::producer)
+        self.senders.get(out).map(Out::producer)
     }
 
     /// Returns whether the broker has accepted a consuming link.
     pub fn is_attached(&self, input: usize) -> bool {
-        self.ins.get(input).is_some_and(In::is_attached)
+        self.receivers.get(input).is_some_and(In::is_attached)
     }
 
     fn identity(&self) -> Identity {
@@ -112,35 +112,35 @@ impl Scripted {
         Identity { broker: self.broker.unwrap_or_default(), session }
     }
 
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         event: connection::Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         use connection::Event::*;
-        match (event.link().and_then(|link| link.checked_sub(INS)), event) {
-            (Some(at @ ..BROWSERS), event) => self.on_input(at as usize, event, around)?,
+        match (event.link().and_then(|link| link.checked_sub(FIRST_RECEIVER_LINK)), event) {
+            (Some(at @ ..BROWSER_LINK_OFFSET), event) => self.on_input(at as usize, event, around)?,
             (Some(at), Delivered(delivery)) => {
-                let shown = &mut self.shown[(at - BROWSERS) as usize];
+                let shown = &mut self.shown[(at - BROWSER_LINK_OFFSET) as usize];
                 let (message, crc_ok) = around.press.identify(delivery.body());
                 around.put(&Event::Browsed { message, consumer: shown.consumer, crc_ok });
                 shown.seen.push((message.producer, message.sequence));
-                line.wire.grant(delivery.link, SHOWN)?;
+                conn.wire.grant(delivery.link, BROWSER_CREDIT)?;
             }
             (None, Opened { broker }) => self.broker = broker,
             (None, Answer { link, said }) => {
                 let identity = self.identity();
-                self.desks[(link - TOKEN) as usize].heard(said, identity, line, around)?;
+                self.desks[(link - FIRST_CONTROLLER_LINK) as usize].on_response(said, identity, conn, around)?;
             }
-            (None, Outcome { link, sequence, decision, reason }) if sequence != SPOILED => {
-                self.outs[link as usize].answered(sequence, decision, &reason, around);
+            (None, Outcome { link, sequence, decision, reason }) if sequence != MALFORMED_SEQUENCE => {
+                self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
                 let decision = if decision == Decision::Transactional { Decision::Accepted } else { decision };
                 self.outcomes[link as usize].insert(sequence, decision);
             }
             (None, LinkEnded { link, error }) => return Err(format!("the broker ended link {link}: {error:?}")),
             (None, SessionEnded { error } | Closed { error }) => {
-                self.ins.iter_mut().for_each(|input| input.ended(error.is_none(), around));
+                self.receivers.iter_mut().for_each(|input| input.on_ended(error.is_none(), around));
                 self.desks.iter_mut().for_each(|desk| desk.lost(around));
             }
             _ => {}
@@ -150,10 +150,10 @@ impl Scripted {
 
     fn on_input(&mut self, at: usize, event: connection::Event, around: &mut Around<'_>) -> Result<(), Lost> {
         use connection::Event::*;
-        let (input, got) = (&mut self.ins[at], &mut self.got[at]);
+        let (input, got) = (&mut self.receivers[at], &mut self.got[at]);
         match &event {
             Delivered(delivery) if input.is_receiving() => {
-                let ((id, whole), reason) = (around.press.identify(delivery.body()), reason_of(delivery));
+                let ((id, whole), reason) = (around.press.identify(delivery.body()), dead_letter_reason(delivery));
                 let (deliveries, delivery) = (delivery.count, delivery.number);
                 got.push(Got {
                     producer: id.producer,
@@ -170,25 +170,30 @@ impl Scripted {
             }
             // A script goes on when the broker ends a link.
             LinkEnded { error, .. } => {
-                input.ended(error.is_none(), around);
+                input.on_ended(error.is_none(), around);
                 return Ok(());
             }
             _ => {}
         }
-        input.on(event, self.dice.as_mut().expect("it has dice"), around)
+        input.on_event(event, self.draw.as_mut().expect("it has dice"), around)
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
             self.orders = [Order::Close].into();
         }
-        for out in &mut self.outs {
-            out.push(line)?;
+        for out in &mut self.senders {
+            out.push(conn)?;
         }
-        while !line.closing
+        while !conn.closing
             && let Some(order) = self.orders.front().cloned()
         {
-            if !self.obey(order, line, around)? {
+            if !self.execute(order, conn, around)? {
                 break;
             }
             self.orders.pop_front();
@@ -197,114 +202,114 @@ impl Scripted {
     }
 
     /// Executes a command. Returns false if it must be retried later.
-    fn obey(&mut self, order: Order, line: &mut Line, around: &mut Around<'_>) -> Result<bool, Lost> {
-        if !line.wire.is_open() {
+    fn execute(&mut self, order: Order, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<bool, Lost> {
+        if !conn.wire.is_open() {
             return Ok(false);
         }
         match order {
             Order::Produce(queue) => {
                 let habits = Habits { volatile: 0, priorities: 0, settled: 0, huge: 0, huge_percent: 0 };
                 let mut out = Out::new(queue, habits, usize::MAX >> 1, u64::MAX);
-                out.attach(line, self.outs.len() as u64, around)?;
-                self.outs.push(out);
+                out.attach(conn, self.senders.len() as u64, around)?;
+                self.senders.push(out);
                 self.outcomes.push(BTreeMap::new());
             }
             Order::Consume { queue, purpose, credit, careful, terms } => {
                 let manner = Manner { careful, presettled: false, credit, hold: 0, hold_us: 1, accepts: 100 };
                 let mut input = In::new(queue, purpose, manner);
                 input.terms = terms;
-                input.attach(line, INS + self.ins.len() as u64, around)?;
-                self.ins.push(input);
+                input.attach(conn, FIRST_RECEIVER_LINK + self.receivers.len() as u64, around)?;
+                self.receivers.push(input);
                 self.got.push(Vec::new());
             }
             Order::Browse(queue) => {
-                let (consumer, nth) = (around.books.link(), self.shown.len() as u64);
+                let (consumer, index) = (around.books.link(), self.shown.len() as u64);
                 around.put(&Event::Browser { consumer, queue: &queue.full });
                 let receiver = Receiver {
                     address: &queue.name,
-                    credit: SHOWN,
+                    credit: BROWSER_CREDIT,
                     presettled: true,
                     browses: true,
                     ..Receiver::default()
                 };
-                line.wire.open_receiver(INS + BROWSERS + nth, &receiver)?;
+                conn.wire.open_receiver(FIRST_RECEIVER_LINK + BROWSER_LINK_OFFSET + index, &receiver)?;
                 self.shown.push(Shown { seen: Vec::new(), consumer });
             }
             Order::Send { out, shape, tx } => {
-                self.outs[out].tx = tx;
-                return self.outs[out].send_one(line, shape, around);
+                self.senders[out].tx = tx;
+                return self.senders[out].send_one(conn, shape, around);
             }
             Order::Spoil { out, tx } => {
-                return line.amqp().send_bytes(out as u64, SPOILED, &[0xff; 5], Some(&tx.id));
+                return conn.amqp().send_bytes(out as u64, MALFORMED_SEQUENCE, &[0xff; 5], Some(&tx.id));
             }
             Order::Control => {
-                self.desks.push(Desk::attach(self.desks.len(), line)?);
+                self.desks.push(Desk::attach(self.desks.len(), conn)?);
             }
             Order::Ask { control, question } => {
                 let identity = self.identity();
                 let desk = &mut self.desks[control];
-                return Ok(desk.is_answered() && desk.ask(question, identity, line, around)?);
+                return Ok(desk.is_answered() && desk.send_request(question, identity, conn, around)?);
             }
-            Order::Grant { input, credit } => self.ins[input].give_credit(line, credit, around)?,
+            Order::Grant { input, credit } => self.receivers[input].give_credit(conn, credit, around)?,
             Order::Decide { input, delivery, verdict, tx } => {
-                self.ins[input].tx = tx;
-                self.ins[input].decide(line, delivery, verdict, around)?;
-                self.ins[input].tx = None;
+                self.receivers[input].tx = tx;
+                self.receivers[input].decide(conn, delivery, verdict, around)?;
+                self.receivers[input].tx = None;
             }
             Order::Claim { delivery, accept, tx } => {
                 let outcome = if accept { Outcome::Accepted } else { Outcome::Released };
-                line.amqp().claim(delivery, outcome, tx.as_ref().map(|tx| &tx.id[..]), true);
+                conn.amqp().claim(delivery, outcome, tx.as_ref().map(|tx| &tx.id[..]), true);
             }
-            Order::Detach { input } => self.ins[input].detach(line, around)?,
+            Order::Detach { input } => self.receivers[input].detach(conn, around)?,
             Order::EndSession => {
-                self.ins.iter_mut().for_each(|input| input.ends(true, around));
-                self.outs.iter_mut().for_each(|out| out.lost(around));
-                line.amqp().end_session()?;
+                self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+                self.senders.iter_mut().for_each(|out| out.lost(around));
+                conn.amqp().end_session()?;
                 // Later commands need a session.
-                line.amqp().begin_session()?;
+                conn.amqp().begin_session()?;
             }
             Order::Close => {
-                self.ins.iter_mut().for_each(|input| input.ends(true, around));
-                self.outs.iter_mut().for_each(|out| out.lost(around));
-                line.close(around)?;
+                self.receivers.iter_mut().for_each(|input| input.end_with_session(true, around));
+                self.senders.iter_mut().for_each(|out| out.lost(around));
+                conn.close(around)?;
             }
         }
         Ok(true)
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        self.outs.iter_mut().for_each(|out| out.lost(around));
-        self.ins.iter_mut().for_each(|input| input.ends(false, around));
+        self.senders.iter_mut().for_each(|out| out.lost(around));
+        self.receivers.iter_mut().for_each(|input| input.end_with_session(false, around));
         self.desks.iter_mut().for_each(|desk| desk.lost(around));
         self.orders.clear();
     }
 
     /// Returns whether the client has a consuming link, in which case it records ticks.
     pub(super) fn consumes(&self) -> bool {
-        !self.ins.is_empty()
+        !self.receivers.is_empty()
     }
 
-    pub(super) fn open(&self) -> u64 {
-        self.outs.iter().map(Out::unconfirmed).sum::<u64>() + self.ins.iter().map(In::open).sum::<u64>()
+    pub(super) fn in_flight(&self) -> u64 {
+        self.senders.iter().map(Out::unconfirmed).sum::<u64>() + self.receivers.iter().map(In::in_flight).sum::<u64>()
     }
 
     /// Returns whether all commands have run and no send, settlement or request awaits a response.
     pub fn is_answered(&self) -> bool {
         self.orders.is_empty()
-            && self.outs.iter().all(|o| o.unconfirmed() == 0)
-            && self.ins.iter().all(In::is_answered)
+            && self.senders.iter().all(|o| o.unconfirmed() == 0)
+            && self.receivers.iter().all(In::is_answered)
             && self.desks.iter().all(Desk::is_answered)
     }
 }
 
 /// The first link number for consuming links.
-const INS: u64 = 1 << 32;
+const FIRST_RECEIVER_LINK: u64 = 1 << 32;
 
 /// The offset of browsing links within the numbers of consuming links.
-const BROWSERS: u64 = 1 << 31;
+const BROWSER_LINK_OFFSET: u64 = 1 << 31;
 
 /// The credit of a browsing link, restored after each delivery.
-const SHOWN: u32 = 1_000;
+const BROWSER_CREDIT: u32 = 1_000;
 
 /// The sequence number of every malformed message.
-const SPOILED: u64 = u64::MAX;
+const MALFORMED_SEQUENCE: u64 = u64::MAX;

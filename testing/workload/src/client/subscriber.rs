@@ -1,6 +1,6 @@
 //! A client that acknowledges every delivery of one subscription and reports it to the topic oracle.
 
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection::{Event, Receiver};
 use crate::topics::{Listener, PROBE, TOPIC, published, subscription_name};
 use packhorse_client_core::Verdict;
@@ -27,7 +27,12 @@ impl Subscriber {
         subscription_name(self.index)
     }
 
-    pub(super) fn on(&mut self, line: &mut Line, event: Event, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn on_event(
+        &mut self,
+        conn: &mut ClientConnection,
+        event: Event,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let topics = &mut around.books.topics;
         match event {
             Event::Attached { .. } => {
@@ -42,7 +47,7 @@ impl Subscriber {
                     });
                 }
             }
-            Event::Delivered(delivery) if !line.closing => {
+            Event::Delivered(delivery) if !conn.closing => {
                 match delivery.body().strip_prefix(PROBE) {
                     Some(&[host]) => drop(topics.listeners[self.index].reached_from.insert(host.into())),
                     _ => {
@@ -53,9 +58,9 @@ impl Subscriber {
                         });
                     }
                 }
-                line.wire.settle(LINK, delivery.number, Verdict::Accept, None)?;
-                if line.wire.credit(LINK).is_some_and(|credit| credit <= self.credit / 2) {
-                    line.wire.grant(LINK, self.credit)?;
+                conn.wire.settle(LINK, delivery.number, Verdict::Accept, None)?;
+                if conn.wire.credit(LINK).is_some_and(|credit| credit <= self.credit / 2) {
+                    conn.wire.grant(LINK, self.credit)?;
                 }
             }
             Event::LinkEnded { .. } | Event::SessionEnded { .. } => return Err("the broker ended a subscriber".into()),
@@ -64,9 +69,14 @@ impl Subscriber {
         Ok(())
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         if leaving {
-            return line.close(around);
+            return conn.close(around);
         }
         if std::mem::replace(&mut self.is_attached, true) {
             return Ok(());
@@ -74,7 +84,7 @@ impl Subscriber {
         let (name, Listener { address, is_durable, is_selective, .. }) =
             (self.name(), &around.books.topics.listeners[self.index]);
         let (selector, subscription) = (is_selective.then_some(FanOut::SELECTOR), is_durable.then_some(name.as_str()));
-        line.wire.open_receiver(
+        conn.wire.open_receiver(
             LINK,
             &Receiver { address, credit: self.credit, selector, subscription, ..Receiver::default() },
         )

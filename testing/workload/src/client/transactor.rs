@@ -4,7 +4,7 @@
 use super::controller::{self, Controller, Said, Tx};
 use super::intake::Returned;
 use super::work::Work;
-use super::{Around, Line, Lost};
+use super::{Around, ClientConnection, Lost};
 use crate::connection;
 use crate::draw::Draw;
 use packhorse_client_core::Commits;
@@ -13,7 +13,7 @@ use packhorse_client_core::transaction::{Request, TxCommit, TxOutcome, TxStatus}
 use packhorse_history::Event;
 
 /// The probability that the client drops its connection at a step.
-const DEATHS: u64 = 3;
+const CRASH_PERCENT: u64 = 3;
 
 /// The client's progress through a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Transactor {
     tx: u64,
     /// The time of the next step.
     next_at: u64,
-    beat_us: u64,
+    interval_us: u64,
     /// The session id for named commits, kept across connections. `counter` is the number of the next commit.
     session: [u8; 16],
     counter: u64,
@@ -54,8 +54,8 @@ pub struct Transactor {
 }
 
 impl Transactor {
-    /// Returns a client that runs `transactions` transactions, with a step about every `beat_us`.
-    pub fn new(work: Work, host: usize, mut draw: Draw, transactions: u64, beat_us: u64) -> Transactor {
+    /// Returns a client that runs `transactions` transactions, with a step about every `interval_us`.
+    pub fn new(work: Work, host: usize, mut draw: Draw, transactions: u64, interval_us: u64) -> Transactor {
         let mut session = [0; 16];
         session[..8].copy_from_slice(&draw.number().to_be_bytes());
         session[8..].copy_from_slice(&draw.number().to_be_bytes());
@@ -68,7 +68,7 @@ impl Transactor {
             state: State::Idle,
             tx: 0,
             next_at: 0,
-            beat_us,
+            interval_us,
             session,
             counter: 1,
             broker: None,
@@ -82,38 +82,38 @@ impl Transactor {
         Commits { session: self.session, next: self.counter }
     }
 
-    pub(super) fn on(
+    pub(super) fn on_event(
         &mut self,
-        line: &mut Line,
+        conn: &mut ClientConnection,
         event: connection::Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         match event {
             connection::Event::Opened { broker } => {
                 self.broker = broker;
-                self.controller.attach(line, false)?;
-                self.work.attach(line, around)
+                self.controller.attach(conn, false)?;
+                self.work.attach(conn, around)
             }
-            event => match self.controller.sort(event, (&mut self.work, &mut self.draw), around)? {
-                Some(said) => self.heard(said, around),
+            event => match self.controller.route_event(event, (&mut self.work, &mut self.draw), around)? {
+                Some(said) => self.on_response(said, around),
                 None => Ok(()),
             },
         }
     }
 
-    fn heard(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn on_response(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
         let tx = self.tx;
         let state = std::mem::replace(&mut self.state, State::Idle);
         match (state, said) {
             (State::Declaring, Said::Declared(id)) => {
-                self.work.enter(Some(&Tx { number: tx, id }));
+                self.work.set_transaction(Some(&Tx { number: tx, id }));
                 self.state = State::Working(self.draw.range(0, 6));
             }
             // The broker may refuse a declare because of its limits.
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
-                self.returned.iter().for_each(|one| one.happened(around));
+                self.returned.iter().for_each(|one| one.on_committed(around));
             }
             (State::RollingBack, Said::Done) => around.put(&Event::RollbackOk { tx }),
             (State::Committing(_) | State::RollingBack, Said::Refused(condition)) => {
@@ -133,21 +133,26 @@ impl Transactor {
             }
             (state, said) => around.wrong.push(format!("a coordinator says {said:?} to {state:?}")),
         }
-        self.wait(around);
+        self.schedule_next_step(around);
         Ok(())
     }
 
-    fn wait(&mut self, around: &Around<'_>) {
-        self.next_at = around.now_us + self.draw.range(self.beat_us / 4, self.beat_us * 2);
+    fn schedule_next_step(&mut self, around: &Around<'_>) {
+        self.next_at = around.now_us + self.draw.range(self.interval_us / 4, self.interval_us * 2);
     }
 
-    pub(super) fn act(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    pub(super) fn act(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle && self.unknown.is_empty();
-        if !self.work.is_free(&self.controller, line, done, around)? || around.now_us < self.next_at {
+        if !self.work.prepare_step(&self.controller, conn, done, around)? || around.now_us < self.next_at {
             return Ok(());
         }
-        self.wait(around);
-        if !leaving && self.draw.chance(DEATHS) {
+        self.schedule_next_step(around);
+        if !leaving && self.draw.chance(CRASH_PERCENT) {
             return Err("its client dies".into());
         }
         match self.state {
@@ -155,34 +160,34 @@ impl Transactor {
                 (Some(&(_, counter)), Some(broker)) => {
                     self.state = State::Asking;
                     let status = TxStatus { broker, session: self.session, counter };
-                    self.controller.ask(line, &Request::TxStatus(status))
+                    self.controller.send_request(conn, &Request::TxStatus(status))
                 }
                 _ if self.left > 0 => {
                     self.left -= 1;
                     self.tx = around.books.tx();
                     self.state = State::Declaring;
-                    controller::begins(self.tx, None, self.host, around);
-                    self.controller.ask(line, &Request::Declare)
+                    controller::record_begin(self.tx, None, self.host, around);
+                    self.controller.send_request(conn, &Request::Declare)
                 }
                 _ => Ok(()),
             },
-            State::Working(0) if self.work.is_whole() => self.end(line, leaving, around),
+            State::Working(0) if self.work.is_at_message_boundary() => self.end(conn, leaving, around),
             State::Working(steps) => {
                 self.state = State::Working(steps.saturating_sub(1));
-                self.work.step(line, &mut self.draw, around)
+                self.work.step(conn, &mut self.draw, around)
             }
             State::Declaring | State::Committing(_) | State::RollingBack | State::Asking => Ok(()),
         }
     }
 
-    fn end(&mut self, line: &mut Line, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
+    fn end(&mut self, conn: &mut ClientConnection, leaving: bool, around: &mut Around<'_>) -> Result<(), Lost> {
         let id = self.work.tx_id();
-        let dice = if leaving { 0 } else { self.draw.range(0, 99) };
-        match dice {
+        let choice = if leaving { 0 } else { self.draw.range(0, 99) };
+        match choice {
             0..=69 => {
                 around.put(&Event::CommitSent { tx: self.tx });
-                self.returned = self.work.returned();
-                self.returned.iter().for_each(|one| one.may_happen(around));
+                self.returned = self.work.take_returned();
+                self.returned.iter().for_each(|one| one.on_commit_possible(around));
                 let named = self.broker.filter(|_| self.draw.chance(70));
                 match named {
                     Some(broker) => {
@@ -190,32 +195,32 @@ impl Transactor {
                         self.counter += 1;
                         self.state = State::Committing(Some(counter));
                         let commit = TxCommit { txn_id: &id, broker, session: self.session, counter };
-                        self.controller.ask(line, &Request::TxCommit(commit))?;
+                        self.controller.send_request(conn, &Request::TxCommit(commit))?;
                     }
                     None => {
                         self.state = State::Committing(None);
                         let discharge = Discharge { txn_id: &id, fail: false };
-                        self.controller.ask(line, &Request::Discharge(discharge))?;
+                        self.controller.send_request(conn, &Request::Discharge(discharge))?;
                     }
                 }
-                self.work.enter(None);
+                self.work.set_transaction(None);
                 // The request may still reach the broker after this crash.
                 if !leaving && self.draw.chance(8) { Err("its client dies".into()) } else { Ok(()) }
             }
             70..=91 => {
                 self.state = State::RollingBack;
-                drop(self.work.returned());
+                drop(self.work.take_returned());
                 let discharge = Discharge { txn_id: &id, fail: true };
-                self.controller.ask(line, &Request::Discharge(discharge))?;
-                self.work.enter(None);
+                self.controller.send_request(conn, &Request::Discharge(discharge))?;
+                self.work.set_transaction(None);
                 Ok(())
             }
             92..=95 => {
                 // Closing the connection rolls the transaction back.
-                drop(self.work.returned());
+                drop(self.work.take_returned());
                 self.state = State::Idle;
-                self.work.enter(None);
-                self.work.close(line, around)
+                self.work.set_transaction(None);
+                self.work.close(conn, around)
             }
             _ => Err("its client dies".into()),
         }
@@ -229,7 +234,7 @@ impl Transactor {
         self.state = State::Idle;
         self.controller.lost();
         self.work.lost(around);
-        self.wait(around);
+        self.schedule_next_step(around);
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
@@ -247,8 +252,8 @@ impl Transactor {
     }
 
     /// Returns the number of outstanding sends and deliveries, plus one unless the client is idle.
-    pub(super) fn open(&self) -> u64 {
-        self.work.open() + u64::from(self.state != State::Idle)
+    pub(super) fn in_flight(&self) -> u64 {
+        self.work.in_flight() + u64::from(self.state != State::Idle)
     }
 
     pub(super) fn is_done(&self) -> bool {
