@@ -1,5 +1,6 @@
 //! The frames that two brokers exchange. All lanes of a connection share one byte stream in each direction.
 
+mod cluster;
 mod codec;
 mod lane;
 mod message;
@@ -7,6 +8,7 @@ mod patterns;
 mod session;
 mod topics;
 
+pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor};
 pub use codec::{Malformed, Wire};
 pub use lane::{Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget};
 pub use message::Transfer;
@@ -14,12 +16,14 @@ pub use patterns::Patterns;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
 pub use topics::{Audience, Interest, NamedSubscription, Standing, TopicFrame};
 
+use crate::wire_enum;
 use alloc::vec::Vec;
-use codec::wire_enum;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
+/// The first version with [`ClusterFrame`].
+pub const CATALOG_VERSION: u16 = 5;
 
 /// The first version in which the nodes of a cluster tell each other their [`Standing`].
 pub const STANDING_VERSION: u16 = 4;

@@ -44,6 +44,10 @@ meta_kinds! {
     BridgeSwitch = 19,
     /// The name of the cluster, and whether this node has joined it.
     JoinedCluster = 20,
+    /// A record of the cluster's catalog. The key is its position.
+    Catalog = 21,
+    /// How much of another node's catalog this node has.
+    CatalogCursor = 22,
     /// The definition of a durable subscription.
     Subscription = 32,
     /// The publisher of a range of a topic's messages.

@@ -58,39 +58,39 @@ macro_rules! wire_struct {
 }
 
 /// Defines an enum that is encoded as a one-byte code and the variant's fields.
+#[macro_export]
 macro_rules! wire_enum {
-    ($(#[$meta:meta])* pub enum $name:ident $(<$life:lifetime>)? {
+    ($(#[$meta:meta])* $vis:vis enum $name:ident $(<$life:lifetime>)? {
         $($(#[$variant_meta:meta])* $code:literal => $variant:ident
             $({ $($field:ident: $type:ty),* })? $(($inner:ident: $inner_type:ty))?,)*
     }) => {
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum $name $(<$life>)? {
+        $vis enum $name $(<$life>)? {
             $($(#[$variant_meta])* $variant $({ $(#[doc = "See the variant."] $field: $type),* })? $(($inner_type))?,)*
         }
 
-        impl<'a> Wire<'a> for $name $(<$life>)? {
+        impl<'a> $crate::wire::Wire<'a> for $name $(<$life>)? {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $($name::$variant $({ $($field),* })? $(($inner))? => {
                         out.push($code);
-                        $($($field.put(out);)*)?
-                        $($inner.put(out);)?
+                        $($($crate::wire::Wire::put($field, out);)*)?
+                        $($crate::wire::Wire::put($inner, out);)?
                     })*
                 }
             }
 
-            fn get(input: &mut &'a [u8]) -> Result<Self, Malformed> {
-                Ok(match u8::get(input)? {
-                    $($code => $name::$variant $({ $($field: Wire::get(input)?),* })?
-                        $((<$inner_type as Wire>::get(input)?))?,)*
-                    _ => return Err(Malformed(stringify!($name))),
+            fn get(input: &mut &'a [u8]) -> Result<Self, $crate::wire::Malformed> {
+                Ok(match <u8 as $crate::wire::Wire>::get(input)? {
+                    $($code => $name::$variant $({ $($field: $crate::wire::Wire::get(input)?),* })?
+                        $((<$inner_type as $crate::wire::Wire>::get(input)?))?,)*
+                    _ => return Err($crate::wire::Malformed(stringify!($name))),
                 })
             }
         }
     };
 }
-pub(super) use wire_enum;
 
 /// Encodes a type as another one.
 macro_rules! wire_as {

@@ -1,8 +1,7 @@
 //! The frames of one lane.
 
-use super::codec::wire_enum;
-use super::{Malformed, Transfer, Wire};
-use crate::wire_struct;
+use super::Transfer;
+use crate::{wire_enum, wire_struct};
 use alloc::vec::Vec;
 
 wire_enum! {

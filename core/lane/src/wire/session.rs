@@ -1,8 +1,7 @@
 //! The frames that set up a *session* between two brokers, and pair their queues by name.
 
-use super::codec::wire_enum;
-use super::{LaneRefusal, Malformed, Patterns, Wire};
-use crate::{Lineage, Tag, wire_struct};
+use super::{ClusterFrame, LaneRefusal, Patterns};
+use crate::{Lineage, Tag, wire_enum, wire_struct};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,6 +23,8 @@ wire_enum! {
         5 => Pong,
         /// Between nodes of a cluster, from version 4 on: a hash for each static bridge that the sender pushes over.
         6 => Bridges(hashes: Vec<u64>),
+        /// Between nodes of a cluster, from version 5 on.
+        7 => Cluster(frame: Box<ClusterFrame>),
     }
 }
 

@@ -1,8 +1,7 @@
 //! The frames that carry topics, from version 2 on.
 
-use super::codec::wire_enum;
-use super::{Advert, Malformed, Wire};
-use crate::wire_struct;
+use super::Advert;
+use crate::{wire_enum, wire_struct};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -1,0 +1,74 @@
+//! The frames that make a cluster one broker, from version 5 on: calls between nodes, and the catalog.
+
+use crate::{wire_enum, wire_struct};
+use alloc::string::String;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use packhorse_model::BrokerId;
+
+wire_enum! {
+    /// A frame between two nodes of a cluster.
+    pub enum ClusterFrame {
+        /// The nodes that the sender can relay calls to. It replaces the previous list.
+        1 => Neighbors(nodes: Vec<Neighbor>),
+        /// A request, for the receiver or one of its neighbors.
+        2 => Call(call: Envelope),
+        /// The response to a `Call`.
+        3 => Response(response: Envelope),
+        /// Asks for the definitions behind this position of the receiver's catalog, and for all later changes.
+        4 => Subscribe { after: u64 },
+        /// The definitions up to a position. The next page follows the receiver's `Stored`.
+        5 => Page { definitions: Vec<Definition>, through: u64, is_last: bool },
+        /// The last `Page` is durable and in force.
+        6 => Stored,
+        /// Asks for `Relayed` once the receiver's neighbors have stored its present catalog.
+        7 => Relay,
+        /// Answers `Relay`.
+        8 => Relayed,
+    }
+}
+
+wire_struct! {
+    /// A node that is connected to the sender.
+    pub struct Neighbor {
+        /// The identity of its store.
+        pub broker: BrokerId,
+        /// Its current run.
+        pub incarnation: u64,
+        /// Changes when the sender's connection to it is replaced.
+        pub connection: u64,
+    }
+}
+
+wire_struct! {
+    /// A request or a response with its addresses.
+    pub struct Envelope {
+        /// The node that wrote it.
+        pub from: BrokerId,
+        /// The node that it is for.
+        pub to: BrokerId,
+        /// The run of the calling node.
+        pub incarnation: u64,
+        /// The number of the call within that run.
+        pub number: u64,
+        /// The service that defines the payload.
+        pub service: u8,
+        /// The request or response.
+        pub payload: Bytes,
+    }
+}
+
+wire_struct! {
+    /// One record of the catalog.
+    pub struct Definition {
+        /// The namespace of the name.
+        pub kind: u8,
+        /// What is defined.
+        pub name: String,
+        /// A higher version replaces a lower one.
+        pub version: u64,
+        /// The node that made the change and its value, which is `None` for a deletion. A definition that is older than
+        /// the catalog has one value for each node that had it, in the order of their ids.
+        pub values: Vec<(BrokerId, Option<Bytes>)>,
+    }
+}
