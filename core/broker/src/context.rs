@@ -1,12 +1,14 @@
 //! The services that every call down the module order borrows.
 
+mod cluster;
 mod notices;
 
 pub(crate) use notices::{Notice, Notices};
 
+use crate::catalog::Catalog;
 use crate::command::Spans;
 use crate::config::Config;
-use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, REGISTRY};
+use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Members, REGISTRY};
 use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
@@ -21,6 +23,8 @@ pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
     pub(crate) access: Arc<Access>,
     pub(crate) network: Arc<NetworkOptions>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) catalog: Catalog,
     /// Whether this broker has ever had a session with another.
     pub(crate) has_peers: bool,
     /// Identifies this run to other brokers. It is the same on all shards.

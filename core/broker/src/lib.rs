@@ -4,6 +4,8 @@
 //! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "Shards").
 
 mod admin;
+mod catalog;
+mod cluster;
 mod command;
 mod config;
 mod context;

@@ -3,6 +3,7 @@
 //! The same message serves as mail to another shard and as an event for a higher module of the same shard.
 
 mod client_id;
+mod cluster;
 mod link;
 mod network;
 mod queue;
@@ -10,6 +11,10 @@ mod targets;
 mod topics;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
+pub(crate) use cluster::{
+    Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession, Path,
+    Service, ServiceEvent, hex, parse_hex,
+};
 pub(crate) use link::{
     Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer,
     TxnHandle,
@@ -75,6 +80,8 @@ pub(crate) enum Body {
     Transactions(TransactionsMail),
     Lanes(LanesMail),
     Peers(PeersMail),
+    Cluster(Box<ClusterMail>),
+    Service(Service, Box<ServiceEvent>),
     Links(LinksMail),
     Admin(AdminMail),
     Frontend(FrontendMail),

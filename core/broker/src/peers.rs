@@ -16,7 +16,7 @@ mod reports;
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{Body, Defined, DialPlan, LanesMail, PeerEvent, PeersMail, SessionRef};
+use crate::mail::{Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, PeerEvent, PeersMail, SessionRef, hex};
 use crate::options::HostPort;
 use bridges::Bridges;
 use connection::{Connection, Stage};
@@ -40,6 +40,8 @@ pub(crate) struct Peers {
     join: Join,
     /// What the lanes were last told.
     defined: Option<Arc<Defined>>,
+    /// What the cluster was last told. `None` outside a cluster.
+    reported: Option<KnownNodes>,
     connections: SortedMap<SessionRef, Connection>,
     known: SortedMap<BrokerId, KnownPeer>,
     /// Peers whose lanes are being forgotten. They cannot connect meanwhile.
@@ -70,6 +72,9 @@ impl Peers {
                 if let Some(connection) = self.connections.get_mut(&session) {
                     connection.standing = Some(standing);
                 }
+            }
+            PeersMail::CaughtUp(session, is_caught_up) => {
+                self.connections.entry(session).and_modify(|connection| connection.is_caught_up = is_caught_up);
             }
             PeersMail::Quiet(session) => {
                 if let Some(Connection { stage: Stage::Ending { shards }, .. }) = self.connections.get_mut(&session) {
@@ -197,6 +202,8 @@ impl Peers {
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
         if connection.as_ref().is_some_and(|connection| connection.opened.member.is_some()) {
+            self.report_connecting(cx);
+            cx.outbox.post(ClusterMail::Down(session).into());
             self.announce_members(cx);
         }
         if let Some(token) = dial {
@@ -225,8 +232,4 @@ impl Peers {
 
 fn host_port((host, port): &(String, u16)) -> HostPort {
     HostPort::new(host, *port)
-}
-
-fn hex(broker: BrokerId) -> String {
-    format!("{:032x}", u128::from_be_bytes(broker.0))
 }

@@ -212,7 +212,8 @@ impl<S: Store> Shard<S> {
             }
         }
         owners.deliver_all(connections);
-        let Owners { cx, topology, queues, lanes, .. } = owners;
+        let Owners { cx, topology, queues, lanes, cluster, .. } = owners;
+        cluster.tick(cx);
         lanes.update_topics(&mut Host { cx, topology, queues });
         lanes.end_turn(cx, queues);
         queues.consumers(cx).answer_drains();
@@ -274,6 +275,7 @@ impl<S: Store> Shard<S> {
             transactions.home().next_deadline(),
             lanes.next_deadline(),
             peers.next_deadline(),
+            self.owners.cluster.next_deadline(&self.owners.cx),
         ]
         .into_iter()
         .flatten()
@@ -310,6 +312,7 @@ impl<S: Store> Shard<S> {
         report.alarms.extend(self.owners.names.alarms(self.owners.cx.now.mono_ms()));
         report.alarms.extend(self.owners.peers.alarms(&self.owners.cx));
         report.alarms.extend(self.owners.lanes.alarms(&self.owners.cx, &self.owners.queues));
+        report.alarms.extend(self.owners.cluster.alarms());
         for connection in self.connections.reports() {
             report.connections += 1;
             report.sessions += connection.sessions as u64;
@@ -330,7 +333,8 @@ impl<S: Store> Shard<S> {
     ///
     /// All are 0 on an idle shard of a node without connections, transactions and full queues.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
-        let Owners { cx, topology, queues, transactions, lanes, peers, links, admin, names } = &self.owners;
+        let Owners { cx, topology, queues, transactions, lanes, peers, cluster, links, admin, names, .. } =
+            &self.owners;
         [
             &self.connections.table_sizes()[..],
             &self.connections.store_outbox.table_sizes(),
@@ -338,6 +342,7 @@ impl<S: Store> Shard<S> {
             &admin.table_sizes(),
             &links.table_sizes(),
             &peers.table_sizes(),
+            &cluster.table_sizes(),
             &lanes.table_sizes(),
             &transactions.table_sizes(),
             &queues.table_sizes(),
@@ -352,7 +357,7 @@ impl Recovery {
     /// Gives a page of recovered items to their owners, and completes their state after the last page.
     fn restore(&mut self, owners: &mut Owners, connections: &mut Connections, page: Vec<Recovered>) {
         for item in page {
-            let Owners { cx, topology, queues, transactions, lanes, peers, links, .. } = owners;
+            let Owners { cx, topology, queues, transactions, lanes, peers, cluster, links, .. } = owners;
             self.entries += match &item {
                 Recovered::Entry(_) => 1,
                 Recovered::Page(page) => page.count(),
@@ -382,6 +387,9 @@ impl Recovery {
                     Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
+                    Some(MetaKind::Catalog) if cx.shard() == REGISTRY => cx.catalog.recover(&meta),
+                    Some(MetaKind::Catalog) => cx.catalog.set_stored(),
+                    Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
                     None => {}
                 },

@@ -7,7 +7,7 @@ use super::pairing::Pairing;
 use super::station::Station;
 use crate::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{LaneRefusal, Shortage};
+use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
 use packhorse_model::{QueueName, sort_by};
 
 /// How often a waiting poll is looked at again, for its timeouts.
@@ -102,6 +102,9 @@ impl Station {
                 count = if pressure.low_space { 0 } else { count.min(self.incoming[at].outstanding()) };
                 env.shared.starved.insert(env.id);
             }
+            if !has_definitions_of(env, pairing) {
+                count = 0;
+            }
             self.incoming[at].grant(env, count, max_message_bytes, shortage);
         }
     }
@@ -145,4 +148,12 @@ impl Station {
             None => Vec::from_iter((self.activity.demand.consumers > 0).then(|| env.broker().into())),
         }
     }
+}
+
+/// A node takes the messages of another only when that node's users and settings are in force here.
+fn has_definitions_of(env: &Env<'_>, Pairing { session, .. }: &Pairing) -> bool {
+    let member = || env.cx.members.others.get(&session.peer()).filter(|member| !member.is_synchronizing);
+    !session.is_cluster()
+        || session.lane_version < CATALOG_VERSION
+        || member().and_then(|member| member.path).is_some_and(|path| path.session == session.id)
 }

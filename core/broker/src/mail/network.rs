@@ -254,6 +254,8 @@ pub(crate) enum PeersMail {
     Up(SessionRef),
     /// A node has sent its subscriptions.
     Heard(SessionRef, Standing),
+    /// Whether all definitions that a node has are in force here.
+    CaughtUp(SessionRef, bool),
     /// One shard has closed the session's lanes.
     Quiet(SessionRef),
     /// `dial` is the token of the attempt, if this broker dialed.

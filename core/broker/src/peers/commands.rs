@@ -4,10 +4,12 @@ use super::connection::Stage;
 use super::handshake::MAX_PEERS;
 use super::records::KnownPeer;
 use super::{DialKey, Peers, bridges, hex};
+use crate::catalog::Change;
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
 use crate::mail::{
-    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, LanesMail, LinksMail, REGISTRY, Subject,
+    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, Kind, LanesMail, LinksMail, REGISTRY, Subject,
+    parse_hex,
 };
 use crate::options::{Bridge, NetworkOptions};
 use packhorse_lane::wire::Wire;
@@ -128,7 +130,7 @@ impl Peers {
 
     /// A name may match several peers, for example a lost node and its replacement. Connected ones are left alone.
     fn abandon_named(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
-        let by_id = u128::from_str_radix(&name.replace('-', ""), 16).ok().map(|id| BrokerId(id.to_be_bytes()));
+        let by_id = parse_hex(name);
         let by_bridge = self.dials.get(&DialKey::Bridge(name.into())).and_then(|dial| dial.broker);
         let is_named = |&(id, peer): &(&BrokerId, &KnownPeer)| {
             let bridge = peer.bridge.as_ref().map(|(bridge, _)| bridge.as_str());
@@ -175,6 +177,9 @@ impl Peers {
             AbandonCause::Command(id) => {
                 if let Some(known) = self.known.remove(&done.peer) {
                     cx.storage.set_meta(MetaKind::Peer, done.peer.encode(), None);
+                    if known.cluster.is_some() {
+                        cx.define(Kind::Node, &hex(done.peer), None, Change::Explicit);
+                    }
                     cx.outbox.info(format!("peer \"{}\" abandoned", known.node));
                 }
                 (self.token_key, self.refusal) = (None, None);

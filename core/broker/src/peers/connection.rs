@@ -2,7 +2,7 @@
 
 use super::dials::DialKey;
 use crate::mail::{Label, Opened, Session};
-use packhorse_lane::wire::{Hello, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms};
+use packhorse_lane::wire::{CATALOG_VERSION, Hello, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms};
 use packhorse_model::BrokerId;
 use std::sync::Arc;
 
@@ -32,6 +32,8 @@ pub(super) struct Connection {
     pub(super) members: Vec<Member>,
     /// Known once a node has sent its subscriptions.
     pub(super) standing: Option<Standing>,
+    /// Whether the node's definitions are in force here.
+    pub(super) is_caught_up: bool,
     /// The hashes of the node's static bridges, and those that it was last sent.
     pub(super) bridges: Vec<u64>,
     pub(super) sent_bridges: Vec<u64>,
@@ -49,6 +51,16 @@ impl Connection {
     pub(super) fn login(&self) -> Option<&str> {
         let Opened { dial, member, principal, .. } = &self.opened;
         (dial.is_none() && member.is_none()).then(|| principal.user().map_or("", |user| user))
+    }
+
+    /// Returns whether the peer's version has no catalog.
+    pub(super) fn is_legacy(&self) -> bool {
+        self.hello.as_ref().is_none_or(|hello| hello.version < CATALOG_VERSION)
+    }
+
+    /// Returns the node's standing, once its subscriptions and definitions have arrived.
+    pub(super) fn heard(&self) -> Option<Standing> {
+        self.standing.filter(|_| self.is_caught_up || self.is_legacy())
     }
 
     pub(super) fn is_accepted(&self) -> bool {

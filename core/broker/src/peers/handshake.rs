@@ -8,7 +8,9 @@ use super::{Peers, bridges, hex};
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{AbandonCause, Body, DialPlan, LanesMail, Opened, SessionRef, cluster_terms};
+use crate::mail::{
+    AbandonCause, Body, ClusterMail, DialPlan, LanesMail, NodeSession, Opened, SessionRef, cluster_terms,
+};
 use crate::options::{Bridge, BridgeProtocol};
 use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION, Wire};
 use packhorse_model::{BrokerId, Planted, Seed, planted};
@@ -57,6 +59,7 @@ impl Peers {
             deadline_ms: Some(cx.now.mono_ms() + HANDSHAKE_MS),
             members: Vec::new(),
             standing: None,
+            is_caught_up: false,
             bridges: Vec::new(),
             sent_bridges: Vec::new(),
             terms,
@@ -120,6 +123,9 @@ impl Peers {
                 return connection.members = members;
             }
             Control::Bridges(hashes) if connection.opened.member.is_some() => return connection.bridges = hashes,
+            Control::Cluster(frame) if connection.opened.member.is_some() && connection.is_accepted() => {
+                return cx.outbox.post(ClusterMail::Frame(session, *frame).into());
+            }
             Control::Ping => return cx.outbox.send(session.shard, session.frame(&Frame::Control(Control::Pong))),
             Control::Pong if connection.is_accepted() => return self.refuse_copies(cx, session),
             _ => Err(protocol_error("received an unexpected handshake frame")),
@@ -296,7 +302,11 @@ impl Peers {
         let peer = connection.describe();
         self.refusal.take_if(|(text, _)| text.starts_with(&peer));
         cx.outbox.log(Level::Info, Some(session.connection), format!("connected to {peer}{guarantee}"));
-        if connection.opened.member.is_some() {
+        if let Some(node) = connection.opened.member {
+            let KnownPeer { incarnation, own_token, peer_token, .. } = self.known[&node];
+            let up =
+                NodeSession { node, incarnation, token: own_token ^ peer_token, is_legacy: connection.is_legacy() };
+            cx.outbox.post(ClusterMail::Up(session, up).into());
             if connection.node() == cx.config.broker_name {
                 cx.outbox.warn(format!("{peer} has this node's name; give each node its own --node"));
             }

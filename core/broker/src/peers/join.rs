@@ -8,7 +8,7 @@ use super::dials::{Dial, DialKey};
 use super::{Peers, host_port};
 use crate::command::{Alarm, Refusal, RefusalKind};
 use crate::context::Context;
-use crate::mail::{Body, LanesMail, REGISTRY, Routing};
+use crate::mail::{Body, ClusterMail, KnownNodes, LanesMail, REGISTRY, Routing};
 use crate::options::{Cluster, HostPort};
 use packhorse_lane::wire::{Standing, Wire};
 use packhorse_model::BrokerId;
@@ -85,6 +85,15 @@ impl Peers {
         if std::mem::replace(&mut self.join.is_connecting, is_connecting) != is_connecting {
             cx.outbox.post(Body::Lanes(LanesMail::Connecting(is_connecting)));
         }
+        let known = cx.network.cluster.as_ref().map(|cluster| KnownNodes {
+            names: self.known_members(cluster).map(|node| (node, self.known[&node].node.clone())).collect(),
+            is_connecting,
+            has_joined: self.join.state.0 == Routing::Open,
+        });
+        if self.reported != known {
+            self.reported.clone_from(&known);
+            cx.outbox.post(ClusterMail::Known(known.unwrap_or_default()).into());
+        }
     }
 
     fn advance_join(&mut self, cx: &mut Context, cluster: &Cluster) -> (Routing, Standing) {
@@ -136,11 +145,11 @@ impl Peers {
     }
 
     fn standings(&self) -> impl Iterator<Item = Standing> {
-        self.connections.values().filter_map(|connection| connection.standing)
+        self.connections.values().filter_map(|connection| connection.heard())
     }
 
     fn has_heard(&self, node: BrokerId) -> bool {
-        self.connections.values().any(|c| c.opened.member == Some(node) && c.standing.is_some())
+        self.connections.values().any(|c| c.opened.member == Some(node) && c.heard().is_some())
     }
 
     fn dial_to(&self, address: HostPort) -> Option<&Dial> {

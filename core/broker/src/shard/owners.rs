@@ -2,13 +2,15 @@
 
 use super::connections::Connections;
 use crate::admin::{Admin, Executor};
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::context::{Context, Notices};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
 use crate::links::{Broker, Event, Links, OTHER_NODES};
-use crate::mail::Body;
+use crate::mail::{Body, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::queues::QueueSet;
@@ -27,6 +29,7 @@ pub(super) struct Owners {
     pub(super) transactions: Transactions,
     pub(super) lanes: Lanes,
     pub(super) peers: Peers,
+    pub(super) cluster: Cluster,
     pub(super) links: Links,
     pub(super) admin: Admin,
     pub(super) names: LinkNames,
@@ -39,6 +42,8 @@ impl Owners {
             now: Now::default(),
             access: Arc::default(),
             network: Arc::default(),
+            members: Arc::default(),
+            catalog: Catalog::new(store.broker()),
             has_peers: false,
             incarnation: seed.hash_one((store.broker(), store.run())).max(1),
             entropy: (seed, 0),
@@ -57,6 +62,7 @@ impl Owners {
             transactions: Transactions::new(&cx, store.run()),
             lanes: Lanes::default(),
             peers: Peers::default(),
+            cluster: Cluster::default(),
             links: Links::default(),
             admin: Admin::default(),
             names: LinkNames::new(shards),
@@ -87,9 +93,29 @@ impl Owners {
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
             Body::Lanes(mail) => self.lanes.on_mail(&mut Host { cx, topology, queues }, mail),
             Body::Peers(mail) => self.peers.on_mail(cx, mail),
+            Body::Cluster(mail) => self.cluster.on_mail(cx, *mail),
+            Body::Service(service, event) => self.serve(service, *event),
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| connections.notify(broker, id, event)),
             Body::Admin(mail) => self.executor().on_mail(mail),
             Body::Frontend(mail) => self.names.on_mail(&mut self.cx.outbox, self.cx.now.mono_ms(), mail),
+        }
+    }
+
+    fn serve(&mut self, service: Service, event: ServiceEvent) {
+        match service {
+            Service::Definitions => {}
+            Service::Users => {}
+            Service::Lifecycle => {}
+            Service::Transactions => {}
+            Service::ClientIds => {}
+            Service::Homes => {
+                if let ServiceEvent::MembersChanged(_) = event {
+                    self.lanes.review();
+                }
+            }
+            Service::Browsing => {}
+            Service::Temporary => {}
+            Service::Management => {}
         }
     }
 

@@ -1,0 +1,207 @@
+//! The definitions that all nodes of a cluster share. Only the registry's copy has any.
+//!
+//! Merging is commutative, associative and idempotent, so nodes that have seen the same changes in any order agree.
+//! Each change also gets the next local *position*, by which a peer asks for what it has not seen.
+
+use crate::mail::Kind;
+use crate::storage::Storage;
+use bytes::Bytes;
+use packhorse_lane::wire::{Definition, Wire};
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
+use packhorse_store::{Meta, MetaKind};
+
+/// An explicit change has its time above these bits of its version. Implicit changes count within them.
+const COUNTER_BITS: u32 = 20;
+/// The version of a definition that is older than the catalog. Any explicit change replaces it.
+const IMPORTED: u64 = 1 << (COUNTER_BITS - 1);
+
+/// How a change ranks against concurrent ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// Somebody asked for it. The later of two wins.
+    Explicit,
+    /// A side effect, such as creation on first use. It loses against a concurrent explicit change.
+    Implicit,
+    /// What this node had before it had a catalog. Each node keeps its own value until an explicit change.
+    Imported,
+}
+
+type Key = (u8, String);
+
+#[derive(Debug)]
+struct Entry {
+    definition: Definition,
+    /// The node that sent it, and so need not be sent it.
+    source: Option<BrokerId>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    own: BrokerId,
+    positions: SortedMap<Key, u64>,
+    entries: SortedMap<u64, Entry>,
+    /// Imported definitions whose values differ.
+    conflicts: SortedSet<Key>,
+    /// Changes that their service has not been told of.
+    unapplied: SortedSet<Key>,
+    holds: usize,
+    has_changed: bool,
+    is_stored: bool,
+}
+
+impl Catalog {
+    pub(crate) fn new(own: BrokerId) -> Catalog {
+        let (positions, entries, conflicts, unapplied) = Default::default();
+        Catalog { own, positions, entries, conflicts, unapplied, holds: 0, has_changed: false, is_stored: false }
+    }
+
+    /// Returns whether this broker has ever been in a cluster. Every shard knows that.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
+    pub(crate) fn set_stored(&mut self) {
+        self.is_stored = true;
+    }
+
+    /// Returns a record, which may be a tombstone.
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Definition> {
+        self.positions.get(&(kind as u8, name.to_owned())).map(|at| &self.entries[at].definition)
+    }
+
+    /// Returns the value that applies on this node, unless there is no record or a tombstone.
+    pub(crate) fn value(&self, kind: Kind, name: &str) -> Option<&Bytes> {
+        self.value_of(self.get(kind, name)?)
+    }
+
+    /// Of imported values, this node's own applies, or else that of the lowest broker id.
+    pub(crate) fn value_of<'a>(&self, Definition { values, .. }: &'a Definition) -> Option<&'a Bytes> {
+        values.iter().find(|(node, _)| *node == self.own).or(values.first())?.1.as_ref()
+    }
+
+    /// Returns the records whose names start with `prefix`, in name order and including tombstones.
+    pub(crate) fn list<'a>(&'a self, kind: Kind, prefix: &'a str) -> impl Iterator<Item = &'a Definition> {
+        let rest = self.positions.range((kind as u8, prefix.to_owned())..);
+        let wanted = rest.take_while(move |((of, name), _)| *of == kind as u8 && name.starts_with(prefix));
+        wanted.map(|(_, at)| &self.entries[at].definition)
+    }
+
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = &Definition> {
+        self.conflicts.iter().map(|key| &self.entries[&self.positions[key]].definition)
+    }
+
+    /// Returns the position of the latest change.
+    pub(crate) fn position(&self) -> u64 {
+        self.entries.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// Returns the positions behind `after`, each with its record unless that came from `peer`.
+    pub(crate) fn changes(&self, after: u64, peer: BrokerId) -> impl Iterator<Item = (u64, Option<&Definition>)> {
+        let rest = self.entries.range(after.saturating_add(1)..);
+        rest.map(move |(at, entry)| (*at, (entry.source != Some(peer)).then_some(&entry.definition)))
+    }
+
+    /// Returns the record for a change that this node makes.
+    pub(crate) fn draft(
+        &self,
+        wall_ms: u64,
+        kind: Kind,
+        name: &str,
+        value: Option<Bytes>,
+        change: Change,
+    ) -> Definition {
+        let next = self.get(kind, name).map_or(0, |old| old.version.saturating_add(1));
+        let version = match change {
+            Change::Explicit => (wall_ms.max((next >> COUNTER_BITS) + 1) << COUNTER_BITS).max(next),
+            Change::Implicit => next + u64::from(next == IMPORTED),
+            Change::Imported => IMPORTED,
+        };
+        Definition { kind: kind as u8, name: name.into(), version, values: vec![(self.own, value)] }
+    }
+
+    /// Merges and stores a record. If it comes from elsewhere and changes anything, its service is told.
+    pub(crate) fn merge(&mut self, storage: &mut Storage, wall_ms: u64, new: Definition, source: Option<BrokerId>) {
+        let key = (new.kind, new.name.clone());
+        let old = self.positions.get(&key).map(|at| &self.entries[at].definition);
+        let definition = old.map_or_else(|| new.clone(), |old| merged(old, &new));
+        if old == Some(&definition) || definition.values.is_empty() {
+            return;
+        }
+        // The time keeps positions rising after a restore from a backup.
+        let position = (self.position() + 1).max(wall_ms << COUNTER_BITS);
+        if let Some(old) = self.positions.get(&key) {
+            self.entries.remove(old);
+            storage.set_meta(MetaKind::Catalog, old.encode(), None);
+        }
+        storage.set_meta(MetaKind::Catalog, position.encode(), Some(definition.encode()));
+        self.unapplied.extend(source.map(|_| key));
+        self.insert(position, Entry { source: source.filter(|_| definition == new), definition });
+    }
+
+    pub(crate) fn recover(&mut self, meta: &Meta) {
+        let definition = Definition::decode(meta.value.as_deref().unwrap_or_default());
+        // Continuing without a record could bring back a right that was revoked.
+        let (position, definition) = u64::decode(&meta.key).ok().zip(definition.ok()).expect("the catalog is valid");
+        self.unapplied.insert((definition.kind, definition.name.clone()));
+        self.insert(position, Entry { definition, source: None });
+    }
+
+    fn insert(&mut self, position: u64, entry: Entry) {
+        let Definition { kind, name, values, .. } = &entry.definition;
+        let key = (*kind, name.clone());
+        if values.iter().any(|(_, value)| *value != values[0].1) {
+            self.conflicts.insert(key.clone());
+        } else {
+            self.conflicts.remove(&key);
+        }
+        self.positions.insert(key, position);
+        self.entries.insert(position, entry);
+        (self.has_changed, self.is_stored) = (true, true);
+    }
+
+    /// Has a definition's service told of it again.
+    pub(crate) fn reapply(&mut self, kind: Kind, name: &str) {
+        self.unapplied.insert((kind as u8, name.into()));
+        self.has_changed = true;
+    }
+
+    pub(crate) fn pop_unapplied(&mut self) -> Option<(u8, String)> {
+        let key = self.unapplied.pop_first()?;
+        self.has_changed = true;
+        Some(key)
+    }
+
+    /// Says that a definition takes further steps to come into force. Until [`Catalog::release`] is called as often,
+    /// this node acknowledges no change, and does not count as caught up.
+    pub(crate) fn hold(&mut self) {
+        self.holds += 1;
+    }
+
+    pub(crate) fn release(&mut self) {
+        self.holds -= 1;
+        self.has_changed = true;
+    }
+
+    pub(crate) fn is_in_force(&self) -> bool {
+        self.holds == 0 && self.unapplied.is_empty()
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
+    pub(crate) fn clear_changed(&mut self) {
+        self.has_changed = false;
+    }
+}
+
+fn merged(old: &Definition, new: &Definition) -> Definition {
+    if (old.version, new.version) == (IMPORTED, IMPORTED) {
+        let all = SortedSet::from_iter(old.values.iter().chain(&new.values).cloned());
+        let mut values = Vec::from_iter(all);
+        values.dedup_by_key(|(node, _)| *node);
+        return Definition { values, ..new.clone() };
+    }
+    let rank = |of: &Definition| (of.version, of.values.iter().any(|(_, value)| value.is_some()));
+    if (rank(new), &new.values) > (rank(old), &old.values) { new.clone() } else { old.clone() }
+}

@@ -1,0 +1,145 @@
+//! What the services of a cluster build on: its members, calls between them, and replication of the catalog.
+//!
+//! Everything but the timers is on the registry.
+
+mod calls;
+mod membership;
+mod replication;
+
+use crate::command::Alarm;
+use crate::context::Context;
+use crate::mail::{Body, ClusterMail, Kind, Service, ServiceEvent, SessionRef};
+use calls::Calls;
+use membership::Membership;
+use packhorse_lane::wire::{ClusterFrame, Control, Frame};
+use packhorse_model::{SortedMap, SortedSet};
+use packhorse_store::Meta;
+use replication::Replication;
+
+/// Limit on the definitions that are put in force per turn.
+const DEFINITIONS_PER_TURN: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Cluster {
+    membership: Membership,
+    calls: Calls,
+    replication: Replication,
+    timers: SortedMap<(Service, u64), u64>,
+    deadlines: SortedSet<(u64, Service, u64)>,
+    alarms: SortedMap<&'static str, String>,
+    has_started: bool,
+    /// When [`Cluster::tick`] is due, in monotonic milliseconds.
+    due_ms: Option<u64>,
+}
+
+impl Cluster {
+    pub(crate) fn recover_cursor(&mut self, meta: &Meta) {
+        self.replication.recover_cursor(meta);
+    }
+
+    pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: ClusterMail) {
+        self.due_ms = Some(0);
+        match mail {
+            ClusterMail::Known(known) => {
+                self.membership.known = known;
+                if cx.network.cluster.is_some() && !std::mem::replace(&mut self.has_started, true) {
+                    Service::ALL.iter().for_each(|service| cx.outbox.post(service.event(ServiceEvent::Started)));
+                }
+            }
+            ClusterMail::Up(session, node) => {
+                self.membership.insert(cx, session, node);
+                self.replication.insert(cx, session, node);
+                self.update_members(cx);
+            }
+            ClusterMail::Down(session) => {
+                self.membership.remove(cx, session);
+                self.replication.remove(session);
+                self.update_members(cx);
+            }
+            ClusterMail::Frame(from, ClusterFrame::Neighbors(nodes)) => {
+                self.membership.set_neighbors(from, nodes);
+                self.update_members(cx);
+            }
+            ClusterMail::Frame(from, ClusterFrame::Call(call)) => calls::on_call(cx, Some(from), call),
+            ClusterMail::Frame(_, ClusterFrame::Response(response)) => self.calls.on_response(cx, response),
+            ClusterMail::Frame(from, frame) => self.replication.on_frame(cx, from, frame),
+            ClusterMail::Call(call) => self.calls.begin(cx, call, self.membership.known.is_connecting),
+            ClusterMail::Respond(caller, payload) => self.calls.respond(cx, caller, payload),
+            ClusterMail::WhenReplicated(due) => self.replication.wait(cx, due),
+            ClusterMail::Alarm(code, Some(text)) => drop(self.alarms.insert(code, text)),
+            ClusterMail::Alarm(code, None) => drop(self.alarms.remove(&code)),
+            ClusterMail::Members(members) => membership::install(cx, members),
+            ClusterMail::Timer(service, token, at_ms) => {
+                if let Some(old_ms) = self.timers.remove(&(service, token)) {
+                    self.deadlines.remove(&(old_ms, service, token));
+                }
+                self.timers.extend(at_ms.map(|at_ms| ((service, token), at_ms)));
+                self.deadlines.extend(at_ms.map(|at_ms| (at_ms, service, token)));
+            }
+        }
+    }
+
+    /// Returns when [`Cluster::tick`] is due, in monotonic microseconds.
+    pub(crate) fn next_deadline(&self, cx: &Context) -> Option<u64> {
+        if cx.catalog.has_changed() { Some(0) } else { self.due_ms.map(|ms| ms.saturating_mul(1000)) }
+    }
+
+    #[inline]
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        if self.next_deadline(cx).is_some_and(|due_us| due_us <= cx.now.mono_us) {
+            self.update(cx);
+        }
+    }
+
+    fn update(&mut self, cx: &mut Context) {
+        cx.catalog.clear_changed();
+        while let Some(&(_, service, token)) = self.deadlines.first().filter(|(at_ms, ..)| *at_ms <= cx.now.mono_ms()) {
+            self.deadlines.pop_first();
+            self.timers.remove(&(service, token));
+            cx.outbox.post(service.event(ServiceEvent::Timer(token)));
+        }
+        let is_connecting = self.membership.known.is_connecting;
+        // Services place their holds when they get the events, so nothing is acknowledged while any are queued.
+        let is_in_force = cx.catalog.is_in_force() && !cx.outbox.has_events();
+        let again = (cx.catalog.is_in_force() && !is_in_force).then_some(0);
+        let waiter_ms = self.replication.update(cx, is_in_force || !self.has_started, is_connecting);
+        if self.has_started {
+            self.membership.was_in_force |= is_in_force;
+            membership::define_own_node(cx);
+            self.update_members(cx);
+            for _ in 0..DEFINITIONS_PER_TURN {
+                let Some((kind, name)) = cx.catalog.pop_unapplied() else { break };
+                // A definition of a later version is only stored and passed on.
+                if let Some(kind) = Kind::from_number(kind) {
+                    cx.outbox.post(kind.service().event(ServiceEvent::Defined(kind, name)));
+                }
+            }
+        }
+        let call_ms = self.calls.update(cx, is_connecting);
+        let timer_ms = self.deadlines.first().map(|(at_ms, ..)| *at_ms);
+        self.due_ms = [again, waiter_ms, call_ms, timer_ms].into_iter().flatten().min();
+    }
+
+    fn update_members(&mut self, cx: &mut Context) {
+        if self.membership.publish(cx, &|session| self.replication.is_synchronizing(session)) {
+            self.calls.fail_broken(cx);
+        }
+    }
+
+    pub(crate) fn alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.alarms.iter().map(|(code, text)| Alarm { code, text: text.clone() })
+    }
+
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("calls to other nodes", self.calls.len()), ("replication waiters", self.replication.waiters())]
+    }
+}
+
+/// Addresses a frame to the connection of a session.
+fn framed(session: SessionRef, frame: ClusterFrame) -> Body {
+    session.frame(&Frame::Control(Control::Cluster(Box::new(frame))))
+}
+
+fn send(cx: &mut Context, session: SessionRef, frame: ClusterFrame) {
+    cx.outbox.send(session.shard, framed(session, frame));
+}

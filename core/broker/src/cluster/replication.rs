@@ -1,0 +1,200 @@
+//! Sends each connected node the changes of the catalog, one page at a time, and holds replies until they have arrived.
+//!
+//! The receiver stores a *cursor*, its position in the sender's catalog, so a reconnect costs only what has changed.
+
+use super::{framed, send};
+use crate::context::Context;
+use crate::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
+use packhorse_lane::wire::{ClusterFrame, Wire};
+use packhorse_model::{BrokerId, SortedMap};
+use packhorse_store::{Meta, MetaKind};
+use std::collections::VecDeque;
+
+/// A page ends when it reaches either of these.
+const PAGE_DEFINITIONS: usize = 1024;
+const PAGE_BYTES: usize = 1 << 20;
+/// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
+const TIMEOUT_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Replication {
+    /// For each node: the token of the handshake that the cursor is valid for, and the cursor.
+    cursors: SortedMap<BrokerId, (u64, u64)>,
+    streams: SortedMap<SessionRef, Stream>,
+    waiters: VecDeque<Waiter>,
+}
+
+#[derive(Debug)]
+struct Stream {
+    peer: NodeSession,
+    /// `None` until the peer has subscribed.
+    stored: Option<Progress>,
+    /// What the peer has passed on to its own neighbors.
+    relayed: Progress,
+    /// A page awaits `Stored`. The flag says whether it was the last.
+    received: Option<bool>,
+    /// The peer has sent `Relay` at this position of the own catalog.
+    relaying: Option<u64>,
+    has_caught_up: bool,
+}
+
+/// Positions in the own catalog.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    asked: Option<u64>,
+    answered: u64,
+}
+
+impl Progress {
+    fn on_answer(&mut self) {
+        self.answered = self.asked.take().unwrap_or(self.answered);
+    }
+}
+
+#[derive(Debug)]
+struct Waiter {
+    position: u64,
+    deadline_ms: u64,
+    due: Due,
+}
+
+impl Stream {
+    fn has_stored(&self, position: u64) -> bool {
+        self.stored.is_some_and(|stored| stored.answered >= position)
+    }
+}
+
+impl Replication {
+    pub(super) fn recover_cursor(&mut self, meta: &Meta) {
+        let cursor = Wire::decode(meta.value.as_deref().unwrap_or_default());
+        self.cursors.extend(BrokerId::decode(&meta.key).ok().zip(cursor.ok()));
+    }
+
+    pub(super) fn waiters(&self) -> usize {
+        self.waiters.len()
+    }
+
+    pub(super) fn is_synchronizing(&self, session: SessionRef) -> bool {
+        self.streams.get(&session).is_some_and(|stream| !stream.has_caught_up)
+    }
+
+    pub(super) fn insert(&mut self, cx: &mut Context, session: SessionRef, peer: NodeSession) {
+        if peer.is_legacy {
+            return;
+        }
+        let after = self.cursors.get(&peer.node).filter(|(token, _)| *token == peer.token).map_or(0, |(_, at)| *at);
+        cx.send_when_durable(session.shard, framed(session, ClusterFrame::Subscribe { after }));
+        let (stored, relayed, received, relaying) = Default::default();
+        self.streams.insert(session, Stream { peer, stored, relayed, received, relaying, has_caught_up: false });
+    }
+
+    pub(super) fn remove(&mut self, session: SessionRef) {
+        self.streams.remove(&session);
+    }
+
+    pub(super) fn wait(&mut self, cx: &Context, due: Due) {
+        self.waiters.push_back(Waiter {
+            position: cx.catalog.position(),
+            deadline_ms: cx.now.mono_ms() + TIMEOUT_MS,
+            due,
+        });
+    }
+
+    pub(super) fn on_frame(&mut self, cx: &mut Context, from: SessionRef, frame: ClusterFrame) {
+        let Some(stream) = self.streams.get_mut(&from) else { return };
+        let NodeSession { node, token, .. } = stream.peer;
+        match frame {
+            ClusterFrame::Subscribe { after } if stream.stored.is_none() => {
+                // A cursor beyond the end is from before a restore.
+                let after = if after > cx.catalog.position() { 0 } else { after };
+                stream.stored = Some(Progress { asked: Some(send_page(cx, from, node, after)), answered: 0 });
+            }
+            ClusterFrame::Page { definitions, through, is_last } => {
+                let wall_ms = cx.wall_ms();
+                definitions.into_iter().for_each(|new| cx.catalog.merge(&mut cx.storage, wall_ms, new, Some(node)));
+                if self.cursors.insert(node, (token, through)) != Some((token, through)) {
+                    cx.storage.set_meta(MetaKind::CatalogCursor, node.encode(), Some((token, through).encode()));
+                }
+                stream.received = Some(is_last);
+                if !cx.members.is_complete {
+                    cx.outbox.post(Body::Peers(PeersMail::CaughtUp(from, false)));
+                }
+            }
+            ClusterFrame::Stored => stream.stored.iter_mut().for_each(Progress::on_answer),
+            ClusterFrame::Relay => stream.relaying = Some(cx.catalog.position()),
+            ClusterFrame::Relayed => stream.relayed.on_answer(),
+            _ => {}
+        }
+    }
+
+    /// Sends the pages and answers that are due, and releases waiters. Returns the deadline of the next one.
+    pub(super) fn update(&mut self, cx: &mut Context, is_in_force: bool, is_connecting: bool) -> Option<u64> {
+        let everywhere = self.streams.values().map(|it| it.stored.map_or(0, |stored| stored.answered)).min();
+        for (&session, stream) in self.streams.iter_mut() {
+            if let Some(is_last) = stream.received.take_if(|_| is_in_force) {
+                cx.send_when_durable(session.shard, framed(session, ClusterFrame::Stored));
+                if is_last && !(std::mem::replace(&mut stream.has_caught_up, true) && cx.members.is_complete) {
+                    cx.outbox.post(Body::Peers(PeersMail::CaughtUp(session, true)));
+                }
+            }
+            if stream.relaying.take_if(|position| everywhere >= Some(*position)).is_some() {
+                send(cx, session, ClusterFrame::Relayed);
+            }
+            let Some(stored) = &mut stream.stored else { continue };
+            if stored.asked.is_none() && stored.answered < cx.catalog.position() {
+                stored.asked = Some(send_page(cx, session, stream.peer.node, stored.answered));
+            }
+            let is_needed = !self.waiters.is_empty() && stream.relayed.answered < stored.answered;
+            if is_needed && stream.relayed.asked.is_none() && is_relay(cx, session) {
+                stream.relayed.asked = Some(stored.answered);
+                send(cx, session, ClusterFrame::Relay);
+            }
+        }
+        self.release(cx, is_in_force && !is_connecting)
+    }
+
+    fn release(&mut self, cx: &mut Context, is_settled: bool) -> Option<u64> {
+        let mut has_warned = false;
+        loop {
+            let &Waiter { position, deadline_ms, .. } = self.waiters.front()?;
+            let late = self.streams.iter().find(|(session, stream)| {
+                !stream.has_stored(position) || stream.relayed.answered < position && is_relay(cx, **session)
+            });
+            if (late.is_some() || !is_settled) && cx.now.mono_ms() < deadline_ms {
+                return Some(deadline_ms);
+            }
+            if let Some(member) = late.and_then(|(_, stream)| cx.members.others.get(&stream.peer.node))
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                cx.outbox.warn(format!(
+                    "node \"{}\" has not stored a changed definition within {} s, and uses the old one until it does; \
+                     check that node's disk and connections",
+                    member.name,
+                    TIMEOUT_MS / 1000
+                ));
+            }
+            cx.when_durable(self.waiters.pop_front()?.due);
+        }
+    }
+}
+
+/// Returns whether the path to a third node leads over this session.
+fn is_relay(cx: &Context, session: SessionRef) -> bool {
+    cx.members.others.values().filter_map(|it| it.path).any(|path| path.session == session && path.relay.is_some())
+}
+
+/// Returns the position at which the page ends. It leaves when durable, so that no position is ever used twice.
+fn send_page(cx: &mut Context, session: SessionRef, peer: BrokerId, after: u64) -> u64 {
+    let (mut definitions, mut through, mut bytes) = (Vec::new(), after, 0);
+    for (position, definition) in cx.catalog.changes(after, peer).take(PAGE_DEFINITIONS) {
+        through = position;
+        bytes += definition.map_or(0, |definition| definition.encode().len());
+        definitions.extend(definition.cloned());
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    let page = ClusterFrame::Page { definitions, through, is_last: through == cx.catalog.position() };
+    cx.send_when_durable(session.shard, framed(session, page));
+    through
+}

@@ -1,0 +1,55 @@
+//! What a service of the cluster can ask for: calls to other nodes, changes of the catalog, timers and alarms.
+
+use super::Context;
+use crate::catalog::Change;
+use crate::mail::{Call, Caller, ClusterMail, Due, Kind, MAX_CALL_BYTES, REGISTRY, Service};
+use packhorse_model::BrokerId;
+
+impl Context {
+    /// Sends a request to a service of any node, by way of a third one if necessary. It waits for no flush. The calls
+    /// of one shard over one path keep their order.
+    pub(crate) fn call(&mut self, to: BrokerId, service: Service, token: u64, timeout_ms: u64, payload: Vec<u8>) {
+        assert!(payload.len() <= MAX_CALL_BYTES, "a service limits its requests");
+        let call = Call { to, service, shard: self.shard(), token, timeout_ms, payload: payload.into() };
+        self.outbox.send(REGISTRY, ClusterMail::Call(call).into());
+    }
+
+    /// Answers a request, without waiting for a flush.
+    pub(crate) fn respond(&mut self, to: Caller, payload: Vec<u8>) {
+        assert!(payload.len() <= MAX_CALL_BYTES, "a service limits its responses");
+        self.outbox.send(REGISTRY, ClusterMail::Respond(to, payload.into()).into());
+    }
+
+    /// Sets, moves or cancels a timer of this shard. The time is in monotonic milliseconds.
+    pub(crate) fn set_timer(&mut self, service: Service, token: u64, at_ms: Option<u64>) {
+        self.outbox.post(ClusterMail::Timer(service, token, at_ms).into());
+    }
+
+    /// Raises or clears an alarm of the node.
+    pub(crate) fn set_alarm(&mut self, code: &'static str, text: Option<String>) {
+        self.outbox.send(REGISTRY, ClusterMail::Alarm(code, text).into());
+    }
+
+    /// Returns whether definitions must be recorded. A former node continues that, in case it joins again.
+    pub(crate) fn has_catalog(&self) -> bool {
+        self.network.cluster.is_some() || self.catalog.is_stored()
+    }
+
+    /// Registry only: records a change that the caller puts in force itself. `None` leaves a tombstone.
+    pub(crate) fn define(&mut self, kind: Kind, name: &str, value: Option<Vec<u8>>, change: Change) {
+        assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
+        let wall_ms = self.wall_ms();
+        let definition = self.catalog.draft(wall_ms, kind, name, value.map(Into::into), change);
+        self.catalog.merge(&mut self.storage, wall_ms, definition, None);
+    }
+
+    /// Sends `due` from the registry, once the catalog is durable and in force here and on every reachable node.
+    pub(crate) fn when_replicated(&mut self, due: Due) {
+        self.outbox.send(REGISTRY, ClusterMail::WhenReplicated(due).into());
+    }
+
+    /// Returns the milliseconds since 1970.
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.now.wall_ms.try_into().unwrap_or(0)
+    }
+}
