@@ -14,11 +14,12 @@ mod survey;
 mod topics;
 
 use crate::command::{
-    Command, MessageCommand, Refusal, RefusalKind, Reply, SettingsCommand, conflict, invalid, missing,
+    Command, MessageCommand, NetworkCommand, Refusal, RefusalKind, Reply, SettingsCommand, conflict, invalid, missing,
 };
 use crate::context::Context;
+use crate::definitions;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AdminMail, Body, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
+use crate::mail::{AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
@@ -161,6 +162,11 @@ impl Executor<'_> {
             Command::Status | Command::Blocked | Command::Clients(_) | Command::As { .. } => {
                 Err(conflict("invalid-command", "only queue commands can run as a user".into()))
             }
+            Command::Network(NetworkCommand::Catalog) => self.continue_on(REGISTRY, ClusterMail::Report(id).into()),
+            Command::Network(NetworkCommand::ResolveConflicts { from, name }) => {
+                definitions::resolve(self.cx, &from, name.as_deref())?;
+                self.continue_when_defined(ClusterMail::Report(id).into())
+            }
             Command::Network(command) => {
                 self.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Command(id, Box::new(command))));
                 Ok(None)
@@ -196,6 +202,7 @@ impl Executor<'_> {
         let here = self.cx.shard();
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
+            Command::Network(NetworkCommand::ResolveConflicts { .. }) => REGISTRY,
             Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
             Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => here,
             Command::TxLocals { .. } | Command::TxFind(_) => here,

@@ -3,7 +3,7 @@
 //! Merging is commutative, associative and idempotent, so nodes that have seen the same changes in any order agree.
 //! Each change also gets the next local *position*, by which a peer asks for what it has not seen.
 
-use crate::mail::Kind;
+use crate::mail::{Kind, stable_hash};
 use crate::storage::Storage;
 use bytes::Bytes;
 use packhorse_lane::wire::{Definition, Wire};
@@ -88,6 +88,12 @@ impl Catalog {
 
     pub(crate) fn conflicts(&self) -> impl Iterator<Item = &Definition> {
         self.conflicts.iter().map(|key| &self.entries[&self.positions[key]].definition)
+    }
+
+    /// Returns the number of definitions, and a hash of them that does not depend on their positions.
+    pub(crate) fn digest(&self) -> (u64, u64) {
+        let live = self.entries.values().map(|entry| &entry.definition).filter(|it| !is_tombstone(it));
+        live.fold((0, 0), |(count, hash), definition| (count + 1, hash ^ stable_hash(&definition.encode())))
     }
 
     /// Returns the position of the latest change.
@@ -195,6 +201,24 @@ impl Catalog {
     }
 }
 
+fn is_tombstone(definition: &Definition) -> bool {
+    definition.values.iter().all(|(_, value)| value.is_none())
+}
+
+/// Returns how a record came about.
+pub(crate) fn change_of(definition: &Definition) -> Change {
+    match definition.version {
+        IMPORTED => Change::Imported,
+        version if version > 0 && version.trailing_zeros() >= COUNTER_BITS => Change::Explicit,
+        _ => Change::Implicit,
+    }
+}
+
+/// Returns the time of a record's last explicit change, in milliseconds since 1970.
+pub(crate) fn time_ms(definition: &Definition) -> u64 {
+    definition.version >> COUNTER_BITS
+}
+
 fn merged(old: &Definition, new: &Definition) -> Definition {
     if (old.version, new.version) == (IMPORTED, IMPORTED) {
         let all = SortedSet::from_iter(old.values.iter().chain(&new.values).cloned());
@@ -202,6 +226,6 @@ fn merged(old: &Definition, new: &Definition) -> Definition {
         values.dedup_by_key(|(node, _)| *node);
         return Definition { values, ..new.clone() };
     }
-    let rank = |of: &Definition| (of.version, of.values.iter().any(|(_, value)| value.is_some()));
+    let rank = |of: &Definition| (of.version, !is_tombstone(of));
     if (rank(new), &new.values) > (rank(old), &old.values) { new.clone() } else { old.clone() }
 }

@@ -6,9 +6,10 @@ mod calls;
 mod membership;
 mod replication;
 
-use crate::command::Alarm;
+use crate::command::{Alarm, CatalogReport, NetworkReply, Reply};
 use crate::context::Context;
-use crate::mail::{Body, ClusterMail, Kind, Service, ServiceEvent, SessionRef};
+use crate::definitions::list_conflicts;
+use crate::mail::{Body, ClusterMail, Kind, REGISTRY, Service, ServiceEvent, SessionRef};
 use calls::Calls;
 use membership::Membership;
 use packhorse_lane::wire::{ClusterFrame, Control, Frame};
@@ -65,6 +66,14 @@ impl Cluster {
             ClusterMail::Frame(from, frame) => self.replication.on_frame(cx, from, frame),
             ClusterMail::Call(call) => self.calls.begin(cx, call, self.membership.known.is_connecting),
             ClusterMail::Respond(caller, payload) => self.calls.respond(cx, caller, payload),
+            ClusterMail::Report(id) => {
+                let ((definitions, digest), (sent_total, received_total)) =
+                    (cx.catalog.digest(), self.replication.totals());
+                let report =
+                    CatalogReport { definitions, digest, sent_total, received_total, conflicts: list_conflicts(cx) };
+                cx.outbox.reply(id, Reply::Network(NetworkReply::Catalog(Box::new(report))));
+            }
+            ClusterMail::WhenReplicated(due) if cx.shard() != REGISTRY => cx.when_replicated(due),
             ClusterMail::WhenReplicated(due) => self.replication.wait(cx, due),
             ClusterMail::Alarm(code, Some(text)) => drop(self.alarms.insert(code, text)),
             ClusterMail::Alarm(code, None) => drop(self.alarms.remove(&code)),

@@ -1,5 +1,6 @@
 //! Commands of operators and their answers, without any protocol's words. `shell/http` renders them.
 
+mod catalog;
 mod clients;
 mod messages;
 mod network;
@@ -10,6 +11,7 @@ mod topics;
 mod transactions;
 
 pub use crate::content::{NewMessage, TraceParent};
+pub use catalog::{CatalogConflict, CatalogReport};
 pub use clients::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
 };

@@ -67,10 +67,9 @@ impl Context {
         name.is_temporary() && self.access.role(user).is_some_and(|role| role != Role::Viewer)
     }
 
-    /// Returns whether other nodes must know of a queue, because it keeps the topic messages that are published there.
+    /// Returns whether other nodes must know of a queue, because it gets the topic messages that are published there.
     pub(crate) fn must_propagate(&self, queue: QueueId) -> bool {
-        self.network.cluster.is_some()
-            && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription && !queue.is_transient())
+        self.network.cluster.is_some() && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription)
     }
 
     /// Like [`Context::when_durable`], but also waits until the connected nodes have stored the subscription.

@@ -9,6 +9,7 @@ mod cluster;
 mod command;
 mod config;
 mod context;
+mod definitions;
 mod error;
 mod frontend;
 mod greeting;
@@ -43,6 +44,7 @@ pub use command::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
     Traffic,
 };
+pub use command::{CatalogConflict, CatalogReport};
 pub use command::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates, Removal, Scan, Slice,
 };

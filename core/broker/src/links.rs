@@ -130,9 +130,13 @@ impl Links {
         }
     }
 
+    pub(crate) fn has_producer(&self, queue: QueueId) -> bool {
+        self.producers.range(LinkRef::all_under(queue)).next().is_some()
+    }
+
     /// Passes the search for a queue's producers on, unless this shard has one.
     fn pass_probe(&self, cx: &mut Context, queue: QueueId) {
-        if self.producers.range(LinkRef::all_under(queue)).next().is_some() {
+        if self.has_producer(queue) {
             return;
         }
         match cx.shard().0 + 1 {

@@ -4,6 +4,7 @@
 
 mod client_id;
 mod cluster;
+mod definitions;
 mod link;
 mod network;
 mod queue;
@@ -15,6 +16,7 @@ pub(crate) use cluster::{
     Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession, Path,
     Service, ServiceEvent, hex, parse_hex,
 };
+pub(crate) use definitions::{DefinitionsMail, UseCheck};
 pub(crate) use link::{
     Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer,
     TxnHandle,
@@ -81,6 +83,7 @@ pub(crate) enum Body {
     Lanes(LanesMail),
     Peers(PeersMail),
     Cluster(Box<ClusterMail>),
+    Definitions(Box<DefinitionsMail>),
     Service(Service, Box<ServiceEvent>),
     Links(LinksMail),
     Admin(AdminMail),

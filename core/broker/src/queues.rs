@@ -36,8 +36,8 @@ use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{
-    AdminMail, Answer, Body, LinkRef, LinksMail, Message, NewTemporary, OpenStep, QueueDefinition, QueuesMail, Request,
-    TopologyMail,
+    AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep, QueueDefinition,
+    QueuesMail, REGISTRY, Request, TopologyMail,
 };
 use crate::options::Options;
 use crate::topology::{FIRST_RESERVE, Topology};
@@ -335,14 +335,24 @@ impl QueueSet {
 
     /// Handles a probe that has found no producer.
     fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
-        let Some(slot) = self.driver.slots.find(id) else { return };
-        let queue = &self.driver.slots[slot];
-        let is_subscribed =
-            id.kind() == QueueKind::Topic && self.topics().exact_subscriptions(queue.name()).next().is_some();
-        if self.auto_delete.is_due(slot, queue) && !is_subscribed && !self.has_record_in_flight(id) {
-            cx.outbox.info(format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
-            self.delete(cx, id, DiscardReason::QueueDeleted);
+        let Some(queue) = self.get(id).filter(|_| self.is_idle(id)) else { return };
+        if cx.network.cluster.is_some() {
+            return cx.outbox.send(REGISTRY, DefinitionsMail::Idle(id).into());
         }
+        cx.outbox.info(format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
+        self.delete(cx, id, DiscardReason::QueueDeleted);
+    }
+
+    /// Returns whether only a producer could keep a queue from its automatic deletion.
+    pub(crate) fn is_idle(&self, id: QueueId) -> bool {
+        let Some(slot) = self.driver.slots.find(id) else { return false };
+        self.auto_delete.is_due(slot, &self.driver.slots[slot]) && !self.is_referenced(&self.driver.slots[slot])
+    }
+
+    /// Returns whether a subscription or an unflushed transaction record names a queue or topic.
+    pub(crate) fn is_referenced(&self, queue: &Queue) -> bool {
+        queue.id().kind() == QueueKind::Topic && self.topics().exact_subscriptions(queue.name()).next().is_some()
+            || self.has_record_in_flight(queue.id())
     }
 
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {

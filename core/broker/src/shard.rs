@@ -313,6 +313,7 @@ impl<S: Store> Shard<S> {
         report.alarms.extend(self.owners.peers.alarms(&self.owners.cx));
         report.alarms.extend(self.owners.lanes.alarms(&self.owners.cx, &self.owners.queues));
         report.alarms.extend(self.owners.cluster.alarms());
+        report.alarms.extend(crate::definitions::alarm(&self.owners.cx));
         for connection in self.connections.reports() {
             report.connections += 1;
             report.sessions += connection.sessions as u64;

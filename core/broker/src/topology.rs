@@ -7,11 +7,13 @@ mod creators;
 mod directory;
 mod names;
 mod policies;
+mod records;
 mod routing;
 mod subscriptions;
 mod transient;
 
 pub(crate) use names::{check_new_name, check_not_service};
+pub(crate) use records::{Record, is_uniform};
 pub(crate) use routing::{Route, check_publishable, virtual_topic_of};
 
 use crate::command::Alarm;
@@ -19,8 +21,8 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Body, Choosers, CommandStep, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition,
-    QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
+    Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep, Principal,
+    QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
 };
 use crate::options::Options;
 use crate::storage::Due;
@@ -64,7 +66,9 @@ pub(crate) struct Topology {
     /// How many transient queues this shard has created.
     transient_count: u64,
     /// Registry only: queues whose record is written but that are not in the directory yet.
-    creating: SortedSet<Address>,
+    creating: SortedMap<Address, QueueId>,
+    /// Registry only: queues that the catalog has deleted already.
+    evicting: SortedSet<QueueId>,
     waiters: SortedMap<Address, WaitersByUser>,
 }
 
@@ -86,7 +90,8 @@ impl Topology {
             subscriptions: Subscriptions::default(),
             next_id: QueueId(1),
             transient_count: 0,
-            creating: SortedSet::new(),
+            creating: SortedMap::new(),
+            evicting: SortedSet::new(),
             waiters: SortedMap::new(),
         }
     }
@@ -162,7 +167,7 @@ impl Topology {
         own: Option<PolicyPatch>,
     ) -> Result<bool, Error> {
         // If the queue exists, its announcement is on the way to the shard that asked.
-        if self.directory.by_address(address).is_some() || self.creating.contains(address) {
+        if self.id_of(address).is_some() {
             return Ok(false);
         }
         let name = address.name();
@@ -176,6 +181,28 @@ impl Topology {
             return self.create_proxy(cx, name, user).map(|()| true);
         }
         self.check_creation(cx, user, address.kind(), name)?;
+        self.begin_creation(cx, user, address, own.map(|own| (own, Choosers::default())));
+        Ok(true)
+    }
+
+    /// Registry only: returns the queue behind an address, also while it is being created.
+    pub(crate) fn id_of(&self, address: &Address) -> Option<QueueId> {
+        self.directory.by_address(address).map(|queue| queue.id).or_else(|| self.creating.get(address).copied())
+    }
+
+    /// Registry only: creates a missing queue of the catalog. The node that defined it has checked the limits.
+    pub(crate) fn copy_queue(&mut self, cx: &mut Context, address: &Address, record: &Record) -> QueueId {
+        self.begin_creation(cx, record.creator.as_deref().map(Arc::from).as_ref(), address, record.settings())
+    }
+
+    fn begin_creation(
+        &mut self,
+        cx: &mut Context,
+        user: Option<&Arc<str>>,
+        address: &Address,
+        declared: Option<(PolicyPatch, Choosers)>,
+    ) -> QueueId {
+        let name = address.name();
         let mut id = self.draw_id(address.kind());
         // A dead-letter queue that is named after its source must not get the topic's messages as well.
         if id.kind() == QueueKind::Queue
@@ -184,22 +211,23 @@ impl Topology {
         {
             id = id.for_virtual_topic();
         }
-        self.creating.insert(address.clone());
-        let settings = stored_settings(&cx.config, own.as_ref().unwrap_or(&PolicyPatch::default()));
+        self.creating.insert(address.clone(), id);
+        let settings = stored_settings(&cx.config, declared.as_ref().map_or(&PolicyPatch::default(), |(own, _)| own));
         let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
         cx.storage.batch().push(Op::QueueCreate { id, name: name.clone(), settings, reserved: FIRST_RESERVE });
-        if let Some(own) = own {
-            self.record_own_settings(cx, id, own, Choosers::default());
+        if let Some((own, choosers)) = declared {
+            self.record_own_settings(cx, id, own, choosers);
         }
         // A dead-letter queue is never refused, but it counts for the user who asked for it.
         if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
             self.creators.record(cx, id, user);
         }
+        self.record_creation(cx, &queue);
         cx.when_durable(match id.has_virtual_topic() {
             true => Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into()),
             false => Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue))),
         });
-        Ok(true)
+        id
     }
 
     fn check_creation(
@@ -293,6 +321,7 @@ impl Topology {
             _ => Address::Queue(queue.name.clone()),
         };
         self.creating.remove(&address);
+        Topology::settle(cx, queue.id);
         cx.outbox.post(Body::Links(LinksMail::QueueCreated(queue.id)));
         let by_user = self.waiters.remove(&address).unwrap_or_default();
         by_user.into_values().for_each(|waiters| Topology::notify(cx, waiters, Ok(queue)));
@@ -304,6 +333,8 @@ impl Topology {
         self.remove_policy(cx, id);
         self.define_subscription(cx, id, None);
         let Some(queue) = self.directory.remove(id) else { return };
+        self.record_deletion(cx, &queue);
+        Topology::settle(cx, id);
         if id.is_transient() {
             // Its shard tells all others directly.
             return cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id)));
@@ -317,6 +348,12 @@ impl Topology {
             cx.outbox.info(format!("{} \"{}\" deleted (id {id})", id.kind(), queue.name));
         }
         cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id)));
+    }
+
+    fn settle(cx: &mut Context, id: QueueId) {
+        if cx.shard() == REGISTRY && cx.has_catalog() {
+            cx.outbox.post(DefinitionsMail::Settled(id).into());
+        }
     }
 
     /// Tells the named queue whether it is a dead-letter queue now.

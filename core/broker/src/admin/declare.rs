@@ -4,7 +4,7 @@ use super::settings::invalid;
 use super::{Executor, Step, conflict};
 use crate::command::{Command, QueuePatch};
 use crate::error::Error;
-use crate::mail::{CommandStep, Principal, QueueDefinition, ReportAs};
+use crate::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
 use crate::storage::Due;
 use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
 
@@ -61,10 +61,20 @@ impl Executor<'_> {
     pub(super) fn on_queue_created(&mut self, id: u64, result: Result<QueueDefinition, Error>) -> Step {
         match (self.admin.awaiting_queue.remove(&id), result?) {
             (Some(AwaitingQueue::Declare { new, own }), queue) => self.report_declared(id, &queue, &own, new),
-            (Some(AwaitingQueue::Topic), topic) => self.report_topic(&topic.name, true),
+            (Some(AwaitingQueue::Topic), topic) => match self.report_topic(&topic.name, true)? {
+                Some(reply) if self.cx.network.cluster.is_some() => {
+                    self.continue_when_defined(CommandStep::Reply(reply).of(id))
+                }
+                reply => Ok(reply),
+            },
             (Some(AwaitingQueue::Retry(command)), _) => self.execute(id, command),
             (None, _) => Ok(None),
         }
+    }
+
+    pub(super) fn continue_when_defined(&mut self, next: Body) -> Step {
+        self.cx.when_defined(Due::mail(self.cx.shard(), next));
+        Ok(None)
     }
 
     fn report_declared(&mut self, id: u64, queue: &QueueDefinition, own: &PolicyPatch, new: bool) -> Step {
@@ -83,6 +93,9 @@ impl Executor<'_> {
         if self.cx.must_propagate(queue) {
             self.cx.when_propagated(queue, None, Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)));
             return Ok(None);
+        }
+        if new && self.cx.network.cluster.is_some() {
+            return self.continue_when_defined(CommandStep::Report(queue, report).of(id));
         }
         self.report_queue(id, queue, report)
     }

@@ -57,7 +57,7 @@ impl Executor<'_> {
         if messages > 0 {
             self.cx.outbox.info(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
         }
-        self.continue_when_durable(CommandStep::Reply(Reply::Deleted { messages }).of(id))
+        self.continue_when_defined(CommandStep::Reply(Reply::Deleted { messages }).of(id))
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
@@ -89,7 +89,7 @@ impl Executor<'_> {
             self.cx.outbox.info(format!("{subject}: a client deletes it with {messages} messages"));
             self.queues.delete(self.cx, id, deletion_reason(id));
         }
-        self.cx.when_durable(Due::Settled(receipt));
+        self.cx.when_defined(Due::Settled(receipt));
     }
 
     pub(super) fn purge(&mut self, id: u64, name: String, by: Option<By>) -> Step {

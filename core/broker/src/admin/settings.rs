@@ -3,7 +3,7 @@
 use super::{Executor, Step, not_found};
 use crate::command::{Refusal, Reply, SettingsCommand, SettingsReport};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{CommandStep, Principal, ReportAs};
+use crate::mail::{CommandStep, DefinitionsMail, Principal, REGISTRY, ReportAs};
 use crate::topology::check_new_name;
 use packhorse_access::Right;
 use packhorse_model::{Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind};
@@ -94,7 +94,10 @@ impl Executor<'_> {
         self.cx.outbox.info(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
         let choosers = self.topology.choosers_after(queue, user, set);
         self.topology.change_settings(self.cx, queue, own, choosers);
-        self.continue_when_durable(CommandStep::Report(queue, ReportAs::Changed).of(id))
+        if self.cx.has_catalog() {
+            self.cx.outbox.send(REGISTRY, DefinitionsMail::Updated(queue).into());
+        }
+        self.continue_when_defined(CommandStep::Report(queue, ReportAs::Changed).of(id))
     }
 
     /// Replaces the addresses of dead-letter and expiry queues by names. A name that is already `current` stays.

@@ -117,7 +117,7 @@ impl Executor<'_> {
         }
         self.queues.delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
-        self.continue_when_durable(CommandStep::Reply(reply).of(id))
+        self.continue_when_defined(CommandStep::Reply(reply).of(id))
     }
 
     /// Returns the subscriptions that a user may see, in the order of their queues' names.
@@ -203,7 +203,7 @@ impl Executor<'_> {
             return Err(conflict("subscription-in-use", detail));
         }
         self.queues.subscriptions(self.cx, self.topology).end_subscription(queue, DiscardReason::Unsubscribed);
-        self.cx.when_durable(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
+        self.cx.when_defined(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
         Ok(None)
     }
 

@@ -8,7 +8,7 @@ use crate::mail::{
     parse_hex,
 };
 use packhorse_lane::wire::{ClusterFrame, Neighbor, Wire};
-use packhorse_model::SortedMap;
+use packhorse_model::{BrokerId, SortedMap};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -84,7 +84,14 @@ impl Membership {
             (member.is_legacy, member.is_synchronizing) = (direct.is_legacy, is_synchronizing(session));
         }
         others.remove(&cx.storage.broker_id());
-        Members { others, is_complete: self.known.has_joined && self.was_in_force }
+        let current = || self.sessions.values().filter(|(node, neighbors)| !node.is_legacy && !neighbors.is_empty());
+        let mut broken_links = Vec::new();
+        for (one, neighbors) in current() {
+            let is_missing = |other: &BrokerId| *other != one.node && neighbors.iter().all(|it| it.broker != *other);
+            broken_links
+                .extend(current().map(|(other, _)| other.node).filter(is_missing).map(|other| (one.node, other)));
+        }
+        Members { others, broken_links, is_complete: self.known.has_joined && self.was_in_force }
     }
 }
 

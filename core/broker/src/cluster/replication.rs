@@ -22,6 +22,8 @@ pub(super) struct Replication {
     cursors: SortedMap<BrokerId, (u64, u64)>,
     streams: SortedMap<SessionRef, Stream>,
     waiters: VecDeque<Waiter>,
+    sent_total: u64,
+    received_total: u64,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,8 @@ struct Stream {
     /// The peer has sent `Relay` at this position of the own catalog.
     relaying: Option<u64>,
     has_caught_up: bool,
+    /// The position of the own catalog when the session began.
+    first: u64,
 }
 
 /// Positions in the own catalog.
@@ -70,12 +74,17 @@ impl Replication {
         self.cursors.extend(BrokerId::decode(&meta.key).ok().zip(cursor.ok()));
     }
 
+    /// Returns how many records were sent and received.
+    pub(super) fn totals(&self) -> (u64, u64) {
+        (self.sent_total, self.received_total)
+    }
+
     pub(super) fn waiters(&self) -> usize {
         self.waiters.len()
     }
 
     pub(super) fn is_synchronizing(&self, session: SessionRef) -> bool {
-        self.streams.get(&session).is_some_and(|stream| !stream.has_caught_up)
+        self.streams.get(&session).is_some_and(|stream| !stream.has_caught_up || !stream.has_stored(stream.first))
     }
 
     pub(super) fn insert(&mut self, cx: &mut Context, session: SessionRef, peer: NodeSession) {
@@ -85,7 +94,10 @@ impl Replication {
         let after = self.cursors.get(&peer.node).filter(|(token, _)| *token == peer.token).map_or(0, |(_, at)| *at);
         cx.send_when_durable(session.shard, framed(session, ClusterFrame::Subscribe { after }));
         let (stored, relayed, received, relaying) = Default::default();
-        self.streams.insert(session, Stream { peer, stored, relayed, received, relaying, has_caught_up: false });
+        self.streams.insert(
+            session,
+            Stream { peer, stored, relayed, received, relaying, has_caught_up: false, first: cx.catalog.position() },
+        );
     }
 
     pub(super) fn remove(&mut self, session: SessionRef) {
@@ -107,10 +119,12 @@ impl Replication {
             ClusterFrame::Subscribe { after } if stream.stored.is_none() => {
                 // A cursor beyond the end is from before a restore.
                 let after = if after > cx.catalog.position() { 0 } else { after };
-                stream.stored = Some(Progress { asked: Some(send_page(cx, from, node, after)), answered: 0 });
+                stream.stored =
+                    Some(Progress { asked: Some(send_page(cx, &mut self.sent_total, from, node, after)), answered: 0 });
             }
             ClusterFrame::Page { definitions, through, is_last } => {
                 let wall_ms = cx.wall_ms();
+                self.received_total += definitions.len() as u64;
                 definitions.into_iter().for_each(|new| cx.catalog.merge(&mut cx.storage, wall_ms, new, Some(node)));
                 if self.cursors.insert(node, (token, through)) != Some((token, through)) {
                     cx.storage.set_meta(MetaKind::CatalogCursor, node.encode(), Some((token, through).encode()));
@@ -142,7 +156,7 @@ impl Replication {
             }
             let Some(stored) = &mut stream.stored else { continue };
             if stored.asked.is_none() && stored.answered < cx.catalog.position() {
-                stored.asked = Some(send_page(cx, session, stream.peer.node, stored.answered));
+                stored.asked = Some(send_page(cx, &mut self.sent_total, session, stream.peer.node, stored.answered));
             }
             let is_needed = !self.waiters.is_empty() && stream.relayed.answered < stored.answered;
             if is_needed && stream.relayed.asked.is_none() && is_relay(cx, session) {
@@ -184,7 +198,7 @@ fn is_relay(cx: &Context, session: SessionRef) -> bool {
 }
 
 /// Returns the position at which the page ends. It leaves when durable, so that no position is ever used twice.
-fn send_page(cx: &mut Context, session: SessionRef, peer: BrokerId, after: u64) -> u64 {
+fn send_page(cx: &mut Context, total: &mut u64, session: SessionRef, peer: BrokerId, after: u64) -> u64 {
     let (mut definitions, mut through, mut bytes) = (Vec::new(), after, 0);
     for (position, definition) in cx.catalog.changes(after, peer).take(PAGE_DEFINITIONS) {
         through = position;
@@ -194,6 +208,7 @@ fn send_page(cx: &mut Context, session: SessionRef, peer: BrokerId, after: u64) 
             break;
         }
     }
+    *total += definitions.len() as u64;
     let page = ClusterFrame::Page { definitions, through, is_last: through == cx.catalog.position() };
     cx.send_when_durable(session.shard, framed(session, page));
     through

@@ -39,6 +39,15 @@ pub enum NetworkCommand {
     LaneList(LaneFilter),
     /// Answered by [`NetworkReply::Cluster`], also on a node that is in no cluster.
     ClusterStatus,
+    /// Answered by [`NetworkReply::Catalog`].
+    Catalog,
+    /// Gives all nodes one node's version of the definitions that differ. Answered by [`NetworkReply::Catalog`].
+    ResolveConflicts {
+        /// The node's name or broker id.
+        from: String,
+        /// Only the definitions of this name.
+        name: Option<String>,
+    },
     /// Begins (`true`) or cancels moving all messages to other nodes, until the node stops. Answered at once by
     /// [`NetworkReply::Cluster`]; poll for [`ClusterReport::drained`].
     ClusterDrain(bool),
@@ -91,6 +100,8 @@ pub enum NetworkReply {
     },
     /// The cluster as this node sees it.
     Cluster(Box<ClusterReport>),
+    /// The catalog as this node has it.
+    Catalog(Box<super::CatalogReport>),
     /// A peer is forgotten.
     Abandoned {
         /// Lanes that were closed.

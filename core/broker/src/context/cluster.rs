@@ -2,6 +2,7 @@
 
 use super::Context;
 use crate::catalog::Change;
+use crate::error::{Error, ErrorKind};
 use crate::mail::{Call, Caller, ClusterMail, Due, Kind, MAX_CALL_BYTES, REGISTRY, Service};
 use packhorse_model::BrokerId;
 
@@ -46,6 +47,29 @@ impl Context {
     /// Sends `due` from the registry, once the catalog is durable and in force here and on every reachable node.
     pub(crate) fn when_replicated(&mut self, due: Due) {
         self.outbox.send(REGISTRY, ClusterMail::WhenReplicated(due).into());
+    }
+
+    /// Sends `due` when this shard's changes of definitions are durable, and in a cluster also replicated.
+    pub(crate) fn when_defined(&mut self, due: Due) {
+        // By way of this shard, it follows what the shard tells the registry once those changes are durable.
+        let is_shared = self.network.cluster.is_some();
+        self.when_durable(if is_shared {
+            Due::mail(self.shard(), ClusterMail::WhenReplicated(due).into())
+        } else {
+            due
+        });
+    }
+
+    /// Makes the error for a missing definition retryable if a node that cannot be asked may have the definition.
+    pub(crate) fn not_found(&self, text: String) -> Error {
+        let cause = match self.members.others.values().find(|member| member.path.is_none() || member.is_synchronizing) {
+            Some(member) => format!("node \"{}\" is unreachable and may have it", member.name),
+            None if self.network.cluster.is_none() || self.members.is_complete => {
+                return Error::new(ErrorKind::NotFound, text);
+            }
+            None => "it has not caught up with its cluster".into(),
+        };
+        Error::new(ErrorKind::NotJoined, format!("as far as this node knows, {text}, but {cause}; try again later"))
     }
 
     /// Returns the milliseconds since 1970.

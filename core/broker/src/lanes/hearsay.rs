@@ -5,6 +5,7 @@
 
 use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
 use super::outlet::Outlets;
+use super::topics::has_catalog;
 use super::untracked::Informant;
 use super::{Host, Lanes};
 use crate::context::Context;
@@ -89,6 +90,9 @@ impl Hearsay {
             if exchange.sent.insert(node, hash) != Some(hash) {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
             }
+        }
+        if has_catalog(to) {
+            return;
         }
         let mut bytes = 0;
         let names = queues.topics().virtual_queues().take(MAX_VIRTUAL_QUEUES).take_while(|name| {

@@ -2,10 +2,12 @@
 //!
 //! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a peer that is down.
 
+use super::topics::has_catalog;
 use super::untracked::{Informant, Untracked};
 use crate::context::Context;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
 use crate::queues::QueueSet;
+use crate::topology::is_uniform;
 use packhorse_access::Right;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
@@ -305,7 +307,9 @@ impl Interests {
                 && terms.covers(topic)
                 && cx.access.rights(principal, topic.as_str()).contains(Right::Send)
         };
-        let local = queues.topics().bindings().map(|(_, binding)| local_interest(cx, binding));
+        let local =
+            queues.topics().bindings().filter(|(_, binding)| !(has_catalog(session) && is_uniform(cx, binding)));
+        let local = local.map(|(_, binding)| local_interest(cx, binding));
         let mut wanted: Vec<_> = local.chain(self.relayed_to(cx, session)).map(extend).collect();
         wanted.retain(|interest| {
             interest.hops <= interest.max_hops && (has_wildcards(interest) || is_carried(&interest.topic))
@@ -318,10 +322,13 @@ impl Interests {
         condense(wanted)
     }
 
-    /// Nodes of a cluster reach each other directly, and no interest returns to a broker that it came through.
+    /// A node relays between two others only round a broken link. No interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
         let (peer, mut relayed) = (Tag::from(session.peer()).value, Vec::new());
-        for (_, table) in self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster()) {
+        let is_cut_off = |from: &Neighbor| cx.members.broken_links.contains(&(session.peer(), from.peer));
+        for (_, table) in
+            self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster() || is_cut_off(from))
+        {
             let onward = table.received.interests.iter().filter(|interest| {
                 !interest.path.contains(&peer)
                     && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))

@@ -1,10 +1,11 @@
-//! Holds the acknowledgement of a durable subscription until the connected nodes have stored it. Registry only.
+//! Holds the acknowledgement of a subscription until the connected nodes have stored it. Registry only.
 //!
 //! A `Sync` frame follows the lists that name the subscription, and a node answers it when those are durable. The node
 //! first does the same with its other peers, which may hear of the subscription from no other node.
 
 use super::Lanes;
 use super::outlet::Outlets;
+use super::topics::is_synchronizing;
 use crate::context::Context;
 use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
 use crate::queues::QueueSet;
@@ -161,11 +162,15 @@ impl Propagation {
         while let Some((acknowledgement, late)) = self.own.pop(cx, outlets, self.is_connecting) {
             late_node = late_node.or(late);
             queues.topics_mut().set_propagated(acknowledgement.queue);
-            cx.when_durable(acknowledgement.due);
+            if late.is_some() || acknowledgement.queue.is_transient() {
+                cx.when_durable(acknowledgement.due);
+            } else {
+                cx.when_replicated(acknowledgement.due);
+            }
         }
         if let Some(node) = late_node {
             let text = format!(
-                "node \"{}\" has not confirmed a durable subscription within {} s, so messages that are published \
+                "node \"{}\" has not confirmed a new subscription within {} s, so messages that are published \
                  there may miss it; check that node's disk and connections",
                 node.label.node,
                 TIMEOUT_MS / 1000
@@ -175,7 +180,7 @@ impl Propagation {
         while let Some((to, _)) = self.relayed.pop(cx, outlets, false) {
             self.answer(outlets, to, true);
         }
-        if may_ask {
+        if may_ask && !outlets.sessions().any(|node| is_synchronizing(cx, node)) {
             self.own.ask(outlets, true);
             self.relayed.ask(outlets, false);
         }

@@ -7,10 +7,10 @@ use super::{Env, Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::topology::Waiter;
+use crate::topology::{Waiter, is_uniform};
 use packhorse_access::Right;
 use packhorse_lane::wire::{
-    Advert, Audience, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
+    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
 };
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
@@ -142,9 +142,16 @@ impl Lanes {
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let (topics, mut work) = (&mut self.topics, 0);
-        let names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES));
+        let all_names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES, &|_| false));
+        let other_names =
+            LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES, &|it| is_uniform(cx, it)));
         let outlets = &mut self.shared.outlets;
         for session in outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>() {
+            // The lists leave out what is in the catalog, so the node must keep its old ones until it has that.
+            if is_synchronizing(cx, &session) {
+                continue;
+            }
+            let names = || if has_catalog(&session) { &*other_names } else { &*all_names };
             let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
             let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
@@ -152,11 +159,11 @@ impl Lanes {
             wanted.iter_mut().for_each(|interest| interest.interrupted |= self.shared.draining);
             work += wanted.len().max(queues.topics().bindings().count());
             // The names go first, because they say which of the interests are no-local.
-            if session.is_cluster() && sent.names.as_ref() != Some(&*names) {
-                outlets.send_topic(session.id, TopicFrame::Named(sent.names.insert(names.clone()).clone()));
+            if session.is_cluster() && sent.names.as_ref() != Some(names()) {
+                outlets.send_topic(session.id, TopicFrame::Named(sent.names.insert(names().clone()).clone()));
             }
             if sent.interests.as_ref() != Some(&wanted) {
-                let hands_over = self.shared.draining && session.is_cluster();
+                let hands_over = self.shared.draining && session.is_cluster() && !has_catalog(&session);
                 for (_, binding) in queues.topics().bindings().filter(|(_, it)| hands_over && it.is_durable()) {
                     outlets.send_topic(session.id, TopicFrame::Handover(binding.encode().into()));
                 }
@@ -182,12 +189,16 @@ impl Lanes {
         self.review();
     }
 
-    /// Tells the other nodes of the cluster to remove a durable subscription too.
+    /// Tells the nodes without a catalog to remove a durable subscription too.
     pub(super) fn on_unsubscribed(&mut self, key: u64) {
         if self.topics.removing.remove(&key) {
             return;
         }
-        let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster() && session.carries_topics);
+        let nodes = self
+            .shared
+            .outlets
+            .sessions()
+            .filter(|session| session.is_cluster() && session.carries_topics && !has_catalog(session));
         for session in nodes.map(|session| session.id).collect::<Vec<_>>() {
             self.shared.outlets.send_topic(session, TopicFrame::Unsubscribed { key });
         }
@@ -236,7 +247,7 @@ impl Lanes {
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                let changed = host.subscriptions().set_names_of(from.peer(), names);
+                let changed = host.subscriptions().set_names_of(from.peer(), !has_catalog(from), names);
                 self.renew_pairings(host.cx, changed);
             }
             TopicFrame::Handover(definition) if from.is_cluster() => take_over(host, from, &definition),
@@ -262,6 +273,15 @@ impl Lanes {
             self.shared.outlets.send_topic(from.id, TopicFrame::Advert { audience, advert });
         }
     }
+}
+
+/// Returns whether the session leads to a node that shares this one's catalog.
+pub(super) fn has_catalog(session: &Session) -> bool {
+    session.is_cluster() && session.lane_version >= CATALOG_VERSION
+}
+
+pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {
+    has_catalog(session) && !cx.members.is_synchronized(session.peer(), session.id)
 }
 
 /// Creates a durable subscription of a draining node here. Lanes then bring its messages.

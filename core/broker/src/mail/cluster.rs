@@ -16,6 +16,16 @@ pub(crate) struct Members {
     pub(crate) others: SortedMap<BrokerId, Member>,
     /// This node has joined, and has caught up since its start. Before that, `others` and the catalog may be incomplete.
     pub(crate) is_complete: bool,
+    /// Pairs of nodes that are connected to this one, but not to each other.
+    pub(crate) broken_links: Vec<(BrokerId, BrokerId)>,
+}
+
+impl Members {
+    /// Returns whether a session leads to a node that has exchanged its catalog with this one.
+    pub(crate) fn is_synchronized(&self, node: BrokerId, session: SessionRef) -> bool {
+        let member = self.others.get(&node).filter(|member| !member.is_synchronizing);
+        member.and_then(|member| member.path).is_some_and(|path| path.session == session)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +35,7 @@ pub(crate) struct Member {
     pub(crate) path: Option<Path>,
     /// Its version has neither calls nor a catalog.
     pub(crate) is_legacy: bool,
-    /// It has connected, and its definitions are not in force here yet.
+    /// It has connected, and the two nodes do not have each other's definitions in force yet.
     pub(crate) is_synchronizing: bool,
 }
 
@@ -88,6 +98,18 @@ impl Kind {
     pub(crate) fn from_number(number: u8) -> Option<Kind> {
         let all = [Kind::Node, Kind::User, Kind::Home, Kind::Queue, Kind::Topic, Kind::Subscription, Kind::Bridge];
         all.into_iter().find(|kind| *kind as u8 == number)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Node => "node",
+            Kind::User => "user",
+            Kind::Home => "home",
+            Kind::Queue => "queue",
+            Kind::Topic => "topic",
+            Kind::Subscription => "subscription",
+            Kind::Bridge => "bridge",
+        }
     }
 
     /// Returns the service that puts such definitions in force.
@@ -177,6 +199,8 @@ pub(crate) enum ClusterMail {
     Respond(Caller, Bytes),
     /// Sends the message once every reachable node has the present catalog in force.
     WhenReplicated(Due),
+    /// Answers the command with this id with a report on the catalog.
+    Report(u64),
     /// Raises or clears the alarm with this code.
     Alarm(&'static str, Option<String>),
     /// To every shard.

@@ -6,6 +6,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::context::{Context, Notices};
+use crate::definitions::{Definitions, Reconciler};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
@@ -25,6 +26,7 @@ use std::sync::Arc;
 pub(super) struct Owners {
     pub(super) cx: Context,
     pub(super) topology: Topology,
+    definitions: Definitions,
     pub(super) queues: QueueSet,
     pub(super) transactions: Transactions,
     pub(super) lanes: Lanes,
@@ -58,6 +60,7 @@ impl Owners {
         queues.configure_paging(&cx, None);
         Owners {
             topology: Topology::new(shards, seed),
+            definitions: Definitions::default(),
             queues,
             transactions: Transactions::new(&cx, store.run()),
             lanes: Lanes::default(),
@@ -74,6 +77,11 @@ impl Owners {
         Broker::new(&mut self.cx, &mut self.topology, &mut self.queues, &mut self.transactions, &mut self.links)
     }
 
+    fn reconciler(&mut self) -> Reconciler<'_> {
+        let Owners { cx, topology, queues, links, definitions, .. } = self;
+        Reconciler { state: definitions, cx, topology, queues, links }
+    }
+
     pub(super) fn executor(&mut self) -> Executor<'_> {
         let Owners { cx, topology, queues, transactions, admin, .. } = self;
         Executor { admin, cx, topology, queues, transactions }
@@ -88,6 +96,7 @@ impl Owners {
                 broker.set_access(access, |broker, id, event| connections.notify(broker, id, event));
                 connections.for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
+            Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
@@ -103,7 +112,7 @@ impl Owners {
 
     fn serve(&mut self, service: Service, event: ServiceEvent) {
         match service {
-            Service::Definitions => {}
+            Service::Definitions => self.reconciler().on_event(event),
             Service::Users => {}
             Service::Lifecycle => {}
             Service::Transactions => {}

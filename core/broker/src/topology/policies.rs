@@ -187,7 +187,11 @@ impl Topology {
         choosers
     }
 
-    fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
+    pub(super) fn is_declared(&self, id: QueueId) -> bool {
+        self.policies.declared.contains_key(&id)
+    }
+
+    pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
         let recorded = self.policies.declared.get(&source).and_then(|(_, choosers)| choosers.get(setting));
         recorded.or_else(|| self.creators.of(source)).filter(|name| !name.is_empty())
     }
@@ -257,15 +261,20 @@ fn store(cx: &mut Context, queue: QueueId, value: Option<Vec<u8>>) {
     }
 }
 
-fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
+pub(super) fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
     let settings = own.iter().map(|(setting, value)| format!("{}={value}\n", setting.name));
     let choosers = choosers.iter().map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
     settings.chain(choosers).collect::<String>().into()
 }
 
 fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
+    let (own, choosers) = decode_settings(meta.value.as_ref()?)?;
+    Some((QueueId::decode(&meta.key).ok()?, own, choosers))
+}
+
+pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
     let (mut own, mut choosers) = (PolicyPatch::default(), Choosers::default());
-    for (name, value) in str::from_utf8(meta.value.as_ref()?).ok()?.lines().filter_map(|line| line.split_once('=')) {
+    for (name, value) in str::from_utf8(text).ok()?.lines().filter_map(|line| line.split_once('=')) {
         if let Some(setting) = name.strip_suffix(CHOOSER_SUFFIX).and_then(PolicySetting::find) {
             choosers.insert(setting.name, value.into());
         } else {
@@ -273,5 +282,5 @@ fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
             own.set(name, value).ok();
         }
     }
-    Some((QueueId(u64::from_be_bytes(meta.key[..].try_into().ok()?)), own, choosers))
+    Some((own, choosers))
 }

@@ -1,10 +1,11 @@
 //! The definitions of subscriptions. The registry has all of them, and other shards have the durable ones.
 
+use super::records::record_unsubscription;
 use super::{FIRST_RESERVE, Topology, default_settings};
 use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
-use crate::mail::{Binding, Body, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
+use crate::mail::{Binding, Body, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap};
 use packhorse_store::{Meta, MetaKind, Op};
@@ -54,7 +55,9 @@ impl Topology {
 
     /// Sets or removes a definition. The registry also stores the change and passes it on.
     pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, binding: Option<Arc<Binding>>) {
-        if self.subscriptions.set(id, binding.clone()) != binding && cx.shard() == REGISTRY && !id.is_transient() {
+        let old = self.subscriptions.set(id, binding.clone());
+        if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
+            old.iter().filter(|_| binding.is_none()).for_each(|old| record_unsubscription(cx, old));
             cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_ref().map(|binding| binding.encode()));
             cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
         }
@@ -75,7 +78,8 @@ impl Topology {
     pub(crate) fn new_subscription(
         &mut self,
         cx: &mut Context,
-        user: &Principal,
+        creator: Option<&Arc<str>>,
+        is_limited: bool,
         binding: &Binding,
         replaced: Option<QueueId>,
         consumer_shard: ShardId,
@@ -87,18 +91,21 @@ impl Topology {
             })
         };
         let name = binding.key.as_ref().map(|key| queue_name(binding, key)).filter(is_free);
-        let name = name.unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
+        // The queues of one subscription pair by name, so every node must come to the same one.
+        let hashed =
+            || Some(with_suffix(&format!("{}::", binding.topic), binding.key.as_ref()?.digest())).filter(is_free);
+        let name = name.or_else(hashed).unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
         let id = if id.is_transient() {
             id.with_kind(QueueKind::Subscription)
         } else {
-            if replaced.is_none() {
-                self.check_creation(cx, user.user(), QueueKind::Subscription, &name)?;
+            if is_limited && replaced.is_none() {
+                self.check_creation(cx, creator, QueueKind::Subscription, &name)?;
             }
             let id = self.draw_id(QueueKind::Subscription);
-            user.user().into_iter().for_each(|user| self.creators.record(cx, id, user.clone()));
+            creator.into_iter().for_each(|user| self.creators.record(cx, id, user.clone()));
             id
         };
-        self.creating.insert(Address::Queue(name.clone()));
+        self.creating.insert(Address::Queue(name.clone()), id);
         Ok(QueueDefinition { id, name, settings: default_settings(&cx.config).into() })
     }
 

@@ -54,7 +54,7 @@ impl Topology {
             return Err(Error::temporary_missing(name));
         }
         let queue = self.define_temporary(cx, name.clone(), user)?;
-        self.creating.insert(Address::Queue(name.clone()));
+        self.creating.insert(Address::Queue(name.clone()), queue.id);
         cx.outbox.post(Body::Queues(QueuesMail::Create(queue)));
         Ok(())
     }

@@ -50,8 +50,13 @@ impl Elsewhere {
 }
 
 impl TopicView<'_> {
-    /// Lists this node's subscriptions. Beyond `max_bytes`, those without a consumer are left out first.
-    pub(crate) fn named_subscriptions(self, max_bytes: usize) -> Vec<NamedSubscription> {
+    /// Lists this node's subscriptions, except for those without a consumer that the recipient knows anyway.
+    /// Beyond `max_bytes`, those without a consumer are left out first.
+    pub(crate) fn named_subscriptions(
+        self,
+        max_bytes: usize,
+        is_known: &dyn Fn(&Binding) -> bool,
+    ) -> Vec<NamedSubscription> {
         let describe = |(id, binding): (QueueId, &Binding)| {
             Some(NamedSubscription {
                 key: binding.key.as_ref()?.digest(),
@@ -61,7 +66,8 @@ impl TopicView<'_> {
                 active: self.consumers(id) > 0,
             })
         };
-        let (mut names, mut bytes): (Vec<_>, _) = (self.bindings().filter_map(describe).collect(), 0);
+        let listed = self.bindings().filter(|(id, binding)| self.consumers(*id) > 0 || !is_known(binding));
+        let (mut names, mut bytes): (Vec<_>, _) = (listed.filter_map(describe).collect(), 0);
         sort_by(&mut names, |a, b| b.active.cmp(&a.active));
         names.retain(|name| {
             bytes += name.encode().len();
@@ -136,7 +142,12 @@ impl TopicsMut<'_> {
 
 impl Subscriptions<'_> {
     /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that node may have changed.
-    pub(crate) fn set_names_of(&mut self, node: BrokerId, list: Vec<NamedSubscription>) -> Vec<QueueId> {
+    pub(crate) fn set_names_of(
+        &mut self,
+        node: BrokerId,
+        is_legacy: bool,
+        list: Vec<NamedSubscription>,
+    ) -> Vec<QueueId> {
         let old = self.queues.topics_mut().topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
         let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
@@ -148,7 +159,11 @@ impl Subscriptions<'_> {
             };
             let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
             // Only a consumer that has just attached is known to be newer than the definition on this node.
-            if now.is_some_and(|name| name.active) && now != before && self.queues.topics().consumers(id) == 0 {
+            if (is_legacy || !binding.is_durable())
+                && now.is_some_and(|name| name.active)
+                && now != before
+                && self.queues.topics().consumers(id) == 0
+            {
                 replaced.push(id);
             } else if before.is_some() != now.is_some() && self.cx.owns(id) {
                 changed.push(id);

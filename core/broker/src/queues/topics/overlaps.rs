@@ -3,6 +3,7 @@
 //! Each member has a subscription. A topic feeds only the first that matches it, so the consumer gets one copy.
 
 use super::TopicsMut;
+use crate::mail::{MAX_MEMBERS, SubscriptionKey};
 use crate::topology::Topology;
 use packhorse_model::{Pattern, QueueId};
 
@@ -18,6 +19,22 @@ impl TopicsMut<'_> {
             let since = self.source_mut(source).targets.remove(&id).map(|target| target.since);
             self.topics.feeds.entry(id).or_default().remove(&source);
             self.connect_subscription(source, id, since.unwrap_or(self.driver.slots[source].next_sequence()));
+        }
+    }
+
+    /// Derives the preceding members throughout the composite of a subscription that another node has defined.
+    pub(super) fn derive_overlaps(&mut self, topology: &Topology, id: QueueId) {
+        let subscriptions = topology.subscriptions();
+        let Some(key) = subscriptions.by_id(id).and_then(|binding| binding.key.as_ref()) else { return };
+        let first = key.preceding_members().next().unwrap_or_else(|| key.clone());
+        let member =
+            |index| subscriptions.by_key(&SubscriptionKey::of_member(first.client_id.as_deref(), &first.name, index));
+        let mut preceding = Vec::new();
+        for (id, binding) in (0..MAX_MEMBERS).map_while(member) {
+            if self.topics.bound.contains_key(&id) {
+                self.set_preceding(id, preceding.clone());
+            }
+            preceding.push(binding.topic.clone());
         }
     }
 

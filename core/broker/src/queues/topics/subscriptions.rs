@@ -11,7 +11,7 @@ use crate::mail::{
 };
 use crate::queues::QueueSet;
 use crate::storage::Due;
-use crate::topology::Topology;
+use crate::topology::{Record, Topology};
 use packhorse_access::Right;
 use packhorse_model::{QueueId, QueueKind, ShardId};
 use packhorse_queue::DiscardReason;
@@ -103,13 +103,13 @@ impl Subscriptions<'_> {
                 }
                 if let Some(to) = link {
                     let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
-                    self.cx.send_when_durable(to.shard, Body::Links(answer));
+                    self.cx.when_defined(Due::mail(to.shard, Body::Links(answer)));
                 }
             }
             TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(&user, &key) {
                 Ok(id) => {
                     self.end_subscription(id, DiscardReason::Unsubscribed);
-                    self.cx.when_durable(Due::Settled(receipt));
+                    self.cx.when_defined(Due::Settled(receipt));
                 }
                 Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
             },
@@ -133,7 +133,7 @@ impl Subscriptions<'_> {
 
     fn removable_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Result<QueueId, Error> {
         let topics = self.queues.topics();
-        let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
+        let missing = || self.cx.not_found(format!("there is no durable {key}"));
         let (id, binding) = topics.find_subscription(self.topology, key).ok_or_else(missing)?;
         self.cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
         if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
@@ -215,6 +215,7 @@ impl Subscriptions<'_> {
             return self.create_subscription(user, wanted, from.shard);
         }
         self.topology.define_subscription(self.cx, id, Some(wanted.clone().into()));
+        self.topology.record_subscription(self.cx, id);
         Ok(id)
     }
 
@@ -225,12 +226,32 @@ impl Subscriptions<'_> {
         binding: &Binding,
         consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
+        let id = self.create(user.user(), true, binding, consumer_shard)?;
+        self.topology.record_subscription(self.cx, id);
+        Ok(id)
+    }
+
+    /// Creates a missing subscription of the catalog. The node that defined it has checked the limits.
+    pub(crate) fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
+        let (creator, binding) = (record.creator.as_deref().map(Arc::from), record.binding.as_ref()?);
+        let id = self.create(creator.as_ref(), false, binding, REGISTRY).ok()?;
+        self.queues.topics_mut().derive_overlaps(self.topology, id);
+        Some(id)
+    }
+
+    fn create(
+        &mut self,
+        creator: Option<&Arc<str>>,
+        is_limited: bool,
+        binding: &Binding,
+        consumer_shard: ShardId,
+    ) -> Result<QueueId, Error> {
         binding.key.iter().try_for_each(check_key)?;
         if binding.is_durable() && binding.topic.as_name().is_temporary() {
             return Err(Error::new(ErrorKind::Invalid, "a temporary topic cannot have a durable subscription"));
         }
         let replaced = binding.key.as_ref().and_then(|key| self.topology.subscriptions().by_key(key)).map(|(id, _)| id);
-        let queue = self.topology.new_subscription(self.cx, user, binding, replaced, consumer_shard)?;
+        let queue = self.topology.new_subscription(self.cx, creator, is_limited, binding, replaced, consumer_shard)?;
         if let Some(replaced) = replaced {
             self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
         }

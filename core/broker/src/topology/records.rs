@@ -1,0 +1,144 @@
+//! The catalog's records of queues, topics and durable subscriptions. Registry only.
+
+use super::{Topology, policies};
+use crate::catalog::Change;
+use crate::context::Context;
+use crate::mail::{Binding, Choosers, Kind, QueueDefinition, REGISTRY, SubscriptionKey};
+use bytes::Bytes;
+use packhorse_lane::wire::Wire;
+use packhorse_lane::wire_struct;
+use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
+
+wire_struct! {
+    /// The value of such a record.
+    #[derive(Default)]
+    pub(crate) struct Record {
+        /// Only for a subscription.
+        pub(crate) binding: Option<Binding>,
+        /// The own settings of a declared queue, as they are stored.
+        settings: Option<Bytes>,
+        pub(crate) creator: Option<String>,
+    }
+}
+
+impl Record {
+    /// Returns the value that applies on this node.
+    pub(crate) fn find(cx: &Context, kind: Kind, name: &str) -> Option<Record> {
+        Record::decode(cx.catalog.value(kind, name)?).ok()
+    }
+
+    pub(crate) fn settings(&self) -> Option<(PolicyPatch, Choosers)> {
+        policies::decode_settings(self.settings.as_ref()?)
+    }
+
+    pub(crate) fn has_filters_of(&self, binding: &Binding) -> bool {
+        self.binding.as_ref().is_some_and(|own| own.takes_same_messages(binding))
+    }
+}
+
+impl SubscriptionKey {
+    /// Returns `CLIENT/NAME`, or `NAME` without a client id.
+    pub(crate) fn record_name(&self) -> String {
+        let parts = self.client_id.iter().chain([&self.name]);
+        Vec::from_iter(parts.map(|part| part.replace('%', "%25").replace('/', "%2F"))).join("/")
+    }
+
+    pub(crate) fn from_record_name(text: &str) -> SubscriptionKey {
+        let mut parts = text.rsplit('/').map(|part| part.replace("%2F", "/").replace("%25", "%"));
+        SubscriptionKey { name: parts.next().unwrap_or_default(), client_id: parts.next(), durable: true }
+    }
+}
+
+impl Topology {
+    /// Returns the key of a queue's record, unless the queue belongs to this node alone.
+    pub(crate) fn record_key(&self, cx: &Context, queue: &QueueDefinition) -> Option<(Kind, String)> {
+        match queue.id.kind() {
+            _ if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() => None,
+            QueueKind::Queue => Some((Kind::Queue, queue.name.to_string())),
+            QueueKind::Topic => Some((Kind::Topic, queue.name.to_string())),
+            _ => Some((Kind::Subscription, self.subscriptions.by_id(queue.id)?.key.as_ref()?.record_name())),
+        }
+    }
+
+    /// Describes a queue as it is on this node.
+    pub(crate) fn record(&self, cx: &Context, queue: &QueueDefinition) -> Record {
+        let own = self.own_settings(&cx.config, queue);
+        let mut choosers = Choosers::default();
+        for (setting, _) in own.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue) {
+            choosers.insert(setting.name, self.chooser(queue.id, setting.name).cloned().unwrap_or_default());
+        }
+        let is_declared = self.is_declared(queue.id) || own != PolicyPatch::default();
+        Record {
+            binding: self.subscriptions.by_id(queue.id).map(|binding| (**binding).clone()),
+            settings: is_declared.then(|| policies::encode(&own, &choosers).into()),
+            creator: self.creators.of(queue.id).map(ToString::to_string),
+        }
+    }
+
+    /// Enters a queue in the catalog as it is on this node.
+    pub(crate) fn write_record(&self, cx: &mut Context, queue: &QueueDefinition, change: Change) {
+        let Some((kind, name)) = self.record_key(cx, queue) else { return };
+        let mut record = self.record(cx, queue);
+        if change == Change::Imported {
+            // Differences without an effect must not count as conflicts.
+            let deletes = || self.address_policy(&cx.config, queue.address()).auto_delete;
+            record.settings.take_if(|text| text.is_empty() && !deletes());
+            record.creator = None;
+        }
+        cx.define(kind, &name, Some(record.encode()), change);
+    }
+
+    /// Without settings, a new queue must not displace one that another node has declared.
+    pub(super) fn record_creation(&self, cx: &mut Context, queue: &QueueDefinition) {
+        let Some((kind, name)) = self.record_key(cx, queue) else { return };
+        if cx.catalog.value(kind, &name).is_none() {
+            let has_settings = self.own_settings(&cx.config, queue) != PolicyPatch::default();
+            self.write_record(cx, queue, if has_settings { Change::Explicit } else { Change::Implicit });
+        }
+    }
+
+    pub(super) fn record_deletion(&mut self, cx: &mut Context, queue: &QueueDefinition) {
+        if let Some((kind, name)) = self.record_key(cx, queue).filter(|_| !self.evicting.remove(&queue.id)) {
+            cx.define(kind, &name, None, Change::Explicit);
+        }
+    }
+
+    /// Says whether a deletion of the queue follows from the catalog, and so is not to be recorded there.
+    pub(crate) fn set_evicting(&mut self, id: QueueId, is_evicting: bool) {
+        if is_evicting {
+            self.evicting.insert(id)
+        } else {
+            self.evicting.remove(&id)
+        };
+    }
+
+    /// Records the subscription that a client or an operator has asked for. That also decides between differing filters.
+    pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
+        let Some(binding) = self.subscriptions.by_id(id).filter(|it| it.is_durable() && cx.has_catalog()) else {
+            return;
+        };
+        let name = binding.key.as_ref().map(SubscriptionKey::record_name).unwrap_or_default();
+        let current = Record::find(cx, Kind::Subscription, &name).filter(|record| record.has_filters_of(binding));
+        if current.as_ref().is_none_or(|record| record.binding.as_ref() != Some(binding)) || !is_uniform(cx, binding) {
+            let creator = self.creators.of(id).map(ToString::to_string);
+            let record = Record { binding: Some((**binding).clone()), creator, ..current.unwrap_or_default() };
+            cx.define(Kind::Subscription, &name, Some(record.encode()), Change::Explicit);
+        }
+    }
+}
+
+/// Leaves a tombstone, unless the catalog has ended or replaced the subscription first.
+pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding) {
+    let name = binding.key.as_ref().map(SubscriptionKey::record_name).unwrap_or_default();
+    if Record::find(cx, Kind::Subscription, &name).is_some_and(|record| record.has_filters_of(binding)) {
+        cx.define(Kind::Subscription, &name, None, Change::Explicit);
+    }
+}
+
+/// Returns whether every node with a catalog has this subscription itself, so that none need forward messages to it.
+pub(crate) fn is_uniform(cx: &Context, binding: &Binding) -> bool {
+    let Some(key) = binding.key.as_ref().filter(|key| key.durable) else { return false };
+    let conflict = cx.catalog.conflicts().next().and_then(|_| cx.catalog.get(Kind::Subscription, &key.record_name()));
+    let mut values = conflict.into_iter().flat_map(|definition| &definition.values).filter_map(|(_, it)| it.as_ref());
+    values.all(|value| Record::decode(value).is_ok_and(|record| record.has_filters_of(binding)))
+}
