@@ -203,6 +203,7 @@ impl Executor<'_> {
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
             Command::Network(NetworkCommand::ResolveConflicts { .. }) => REGISTRY,
+            Command::QueueDelete { name, .. } if self.cx.has_catalog() && self.find(name).is_err() => REGISTRY,
             Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
             Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => here,
             Command::TxLocals { .. } | Command::TxFind(_) => here,

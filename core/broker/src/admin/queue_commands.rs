@@ -2,9 +2,11 @@
 
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
+use crate::catalog::time_ms;
 use crate::command::{By, Command, Refusal, Reply};
+use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, CommandStep, Principal, REGISTRY, Receipt};
+use crate::mail::{Body, CommandStep, Kind, Principal, REGISTRY, Receipt};
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_model::{Address, QueueId, QueueKind, QueueName};
@@ -33,6 +35,11 @@ impl Executor<'_> {
     }
 
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
+        if self.find(&name).is_err()
+            && self.topology.queue_name(&name).is_ok_and(|name| was_deleted_elsewhere(self.cx, &name))
+        {
+            return Ok(Some(Reply::Deleted { messages: 0 }));
+        }
         let queue = self.local_queue(&name)?;
         let command = Command::QueueDelete { name, force, by: by.filter(|_| force) };
         if queue.in_doubt() {
@@ -142,6 +149,13 @@ impl Executor<'_> {
         self.cx.outbox.info(format!("{}: {messages} messages moved to {target}", self.describe(source)));
         self.continue_when_durable(CommandStep::Reply(Reply::Moved { messages }).of(id))
     }
+}
+
+/// A script that deletes a queue on one node after the other must not fail because the catalog was faster.
+fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
+    const RECENT_MS: u64 = 60_000;
+    let recent = cx.catalog.get(Kind::Queue, name.as_str()).filter(|it| cx.wall_ms() < time_ms(it) + RECENT_MS);
+    recent.is_some_and(|it| matches!(it.values[..], [(node, None)] if node != cx.storage.broker_id()))
 }
 
 fn deletion_reason(id: QueueId) -> DiscardReason {

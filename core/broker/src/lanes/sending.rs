@@ -57,8 +57,9 @@ impl Station {
 
     /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then the newest.
     pub(super) fn route_to(&self, env: &Env<'_>, peer: BrokerId) -> Option<usize> {
-        let redistributes =
-            self.reply_path.is_some() || env.cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute);
+        let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
+            || self.reply_path.is_some()
+            || env.cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute);
         let usable = self.pairings.iter().enumerate().filter(|(_, Pairing { session, may_send, evacuates, .. })| {
             let is_enabled = !session.is_cluster() || redistributes || session.is_pushed(*evacuates);
             session.peer() == peer

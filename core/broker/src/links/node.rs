@@ -1,6 +1,7 @@
 //! Finds the node that a link is about to attach to, for protocols that describe it in their reply.
 
 use super::Broker;
+use crate::error::Error;
 use crate::mail::{Binding, LinkRef, SubscriptionKey};
 use std::sync::Arc;
 
@@ -22,6 +23,8 @@ pub(crate) struct FoundNode {
     pub(crate) bare_is_topic: bool,
     pub(crate) is_topic: bool,
     pub(crate) binding: Option<Arc<Binding>>,
+    /// Why there is no such subscription.
+    pub(crate) missing: Option<Error>,
 }
 
 impl Broker<'_> {
@@ -34,7 +37,7 @@ impl Broker<'_> {
             }
             NodeQuery::Temporary { link, is_topic } => {
                 let address = Some(self.name_temporary(link, is_topic).to_string());
-                FoundNode { address, bare_is_topic: is_topic, is_topic, binding: None }
+                FoundNode { address, bare_is_topic: is_topic, is_topic, ..FoundNode::default() }
             }
             NodeQuery::Subscription(key) => {
                 let binding = self.topology.subscriptions().by_key(&key).map(|(_, binding)| binding.clone());
@@ -42,7 +45,14 @@ impl Broker<'_> {
                     topic if !topic.contains('/') && self.addresses().means_topic(topic, true) => topic.into(),
                     topic => format!("topic://{topic}"),
                 });
-                FoundNode { address, bare_is_topic: true, is_topic: true, binding }
+                let text = || {
+                    format!(
+                        "the attach has no source, and there is no durable subscription {:?}",
+                        &key.name[..key.name.floor_char_boundary(255)]
+                    )
+                };
+                let missing = binding.is_none().then(|| self.cx.not_found(text()));
+                FoundNode { address, bare_is_topic: true, is_topic: true, binding, missing }
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
 
 use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TopicSpec};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::mail::{
     Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole, Numbering, OpenStep,
     Principal, REGISTRY, Request, Subscription,
@@ -94,7 +94,7 @@ impl Addresses<'_> {
             None if !self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
                 let kind = address.kind();
                 let text = format!("there is no {kind} \"{name}\", and {kind}s are not created on first use here");
-                Err(Error::new(ErrorKind::NotFound, text))
+                Err(self.cx.not_found(text))
             }
             _ => self.authorize(user, Right::Create, name),
         }

@@ -5,7 +5,6 @@ use super::errors::Refused;
 use super::filter;
 use crate::links::{Broker, NodeQuery, TopicSpec};
 use crate::mail::{Binding, ClientKey, SubscriptionKey};
-use crate::session::clip;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Attach, Map, Source, Symbols, TerminusDurability, TerminusExpiryPolicy};
 use std::sync::Arc;
@@ -52,12 +51,9 @@ impl Lookup {
             let client_id = (!global).then(|| container.into());
             let key = SubscriptionKey { client_id, name: name.into(), durable: true };
             let found = broker.find_node(NodeQuery::Subscription(key));
-            found.binding.zip(found.address)
+            found.binding.zip(found.address).ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
         };
-        let Some((binding, address)) = find(attach.name).or_else(|| find(name)) else {
-            let text = format!("the attach has no source, and there is no durable subscription {:?}", clip(name));
-            return Err(Refused::new("amqp:not-found", text));
-        };
+        let (binding, address) = find(attach.name).or_else(|_| find(name))?;
         Ok(Lookup { address, filters: filter::encode(binding.selector_text(), binding.no_local.is_some()), binding })
     }
 
