@@ -14,6 +14,9 @@ use packhorse_store::{Meta, MetaKind};
 const COUNTER_BITS: u32 = 20;
 /// The version of a definition that is older than the catalog. Any explicit change replaces it.
 const IMPORTED: u64 = 1 << (COUNTER_BITS - 1);
+/// Beyond this many tombstones, those of this age are dropped once all nodes have them.
+const MAX_TOMBSTONES: usize = 1024;
+const TOMBSTONE_MS: u64 = 600_000;
 
 /// How a change ranks against concurrent ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +43,8 @@ pub(crate) struct Catalog {
     own: BrokerId,
     positions: SortedMap<Key, u64>,
     entries: SortedMap<u64, Entry>,
+    /// The positions of the tombstones that clients can cause, which must not stay forever.
+    tombstones: SortedSet<u64>,
     /// Imported definitions whose values differ.
     conflicts: SortedSet<Key>,
     /// Changes that their service has not been told of.
@@ -47,12 +52,24 @@ pub(crate) struct Catalog {
     holds: usize,
     has_changed: bool,
     is_stored: bool,
+    was_in_force: bool,
 }
 
 impl Catalog {
     pub(crate) fn new(own: BrokerId) -> Catalog {
-        let (positions, entries, conflicts, unapplied) = Default::default();
-        Catalog { own, positions, entries, conflicts, unapplied, holds: 0, has_changed: false, is_stored: false }
+        let (positions, entries, tombstones, conflicts, unapplied) = Default::default();
+        Catalog {
+            own,
+            positions,
+            entries,
+            tombstones,
+            conflicts,
+            unapplied,
+            holds: 0,
+            has_changed: false,
+            is_stored: false,
+            was_in_force: false,
+        }
     }
 
     /// Returns whether this broker has ever been in a cluster. Every shard knows that.
@@ -130,18 +147,34 @@ impl Catalog {
         let key = (new.kind, new.name.clone());
         let old = self.positions.get(&key).map(|at| &self.entries[at].definition);
         let definition = old.map_or_else(|| new.clone(), |old| merged(old, &new));
-        if old == Some(&definition) || definition.values.is_empty() {
+        // A node that has forgotten a tombstone starts again at version 0, and must be sent it once more.
+        let is_forgotten = new.version == 0 && is_tombstone(&definition) && source == new.values.first().map(|it| it.0);
+        if old == Some(&definition) && !is_forgotten || definition.values.is_empty() {
             return;
         }
         // The time keeps positions rising after a restore from a backup.
         let position = (self.position() + 1).max(wall_ms << COUNTER_BITS);
         if let Some(old) = self.positions.get(&key) {
             self.entries.remove(old);
+            self.tombstones.remove(old);
             storage.set_meta(MetaKind::Catalog, old.encode(), None);
         }
         storage.set_meta(MetaKind::Catalog, position.encode(), Some(definition.encode()));
         self.unapplied.extend(source.map(|_| key));
         self.insert(position, Entry { source: source.filter(|_| definition == new), definition });
+    }
+
+    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to `position`.
+    pub(crate) fn forget_tombstones(&mut self, storage: &mut Storage, wall_ms: u64, position: u64) {
+        let last = position.min(wall_ms.saturating_sub(TOMBSTONE_MS) << COUNTER_BITS);
+        while self.tombstones.len() > MAX_TOMBSTONES
+            && let Some(&at) = self.tombstones.first().filter(|at| **at <= last)
+        {
+            self.tombstones.remove(&at);
+            let Definition { kind, name, .. } = self.entries.remove(&at).expect("the indexes agree").definition;
+            self.positions.remove(&(kind, name));
+            storage.set_meta(MetaKind::Catalog, at.encode(), None);
+        }
     }
 
     pub(crate) fn recover(&mut self, meta: &Meta) {
@@ -160,6 +193,8 @@ impl Catalog {
         } else {
             self.conflicts.remove(&key);
         }
+        let is_frequent = matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription));
+        self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
         (self.has_changed, self.is_stored) = (true, true);
@@ -190,6 +225,16 @@ impl Catalog {
 
     pub(crate) fn is_in_force(&self) -> bool {
         self.holds == 0 && self.unapplied.is_empty()
+    }
+
+    /// Returns whether the catalog has been in force at any time since the start.
+    pub(crate) fn was_in_force(&self) -> bool {
+        self.was_in_force
+    }
+
+    /// Returns true the first time.
+    pub(crate) fn set_was_in_force(&mut self) -> bool {
+        !std::mem::replace(&mut self.was_in_force, true)
     }
 
     pub(crate) fn has_changed(&self) -> bool {

@@ -9,11 +9,11 @@ mod replication;
 use crate::command::{Alarm, CatalogReport, NetworkReply, Reply};
 use crate::context::Context;
 use crate::definitions::list_conflicts;
-use crate::mail::{Body, ClusterMail, Kind, REGISTRY, Service, ServiceEvent, SessionRef};
+use crate::mail::{Body, ClusterMail, Kind, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef};
 use calls::Calls;
 use membership::Membership;
-use packhorse_lane::wire::{ClusterFrame, Control, Frame};
-use packhorse_model::{SortedMap, SortedSet};
+use packhorse_lane::wire::{ClusterFrame, Control, Definition, Frame};
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use packhorse_store::Meta;
 use replication::Replication;
 
@@ -28,6 +28,8 @@ pub(crate) struct Cluster {
     timers: SortedMap<(Service, u64), u64>,
     deadlines: SortedSet<(u64, Service, u64)>,
     alarms: SortedMap<&'static str, String>,
+    /// Records from the database. They must follow the import of what this node had before.
+    unmerged: Vec<(BrokerId, Vec<Definition>)>,
     has_started: bool,
     /// When [`Cluster::tick`] is due, in monotonic milliseconds.
     due_ms: Option<u64>,
@@ -64,6 +66,7 @@ impl Cluster {
             ClusterMail::Frame(from, ClusterFrame::Call(call)) => calls::on_call(cx, Some(from), call),
             ClusterMail::Frame(_, ClusterFrame::Response(response)) => self.calls.on_response(cx, response),
             ClusterMail::Frame(from, frame) => self.replication.on_frame(cx, from, frame),
+            ClusterMail::Stored(node, definitions) => self.unmerged.push((node, definitions)),
             ClusterMail::Call(call) => self.calls.begin(cx, call, self.membership.known.is_connecting),
             ClusterMail::Respond(caller, payload) => self.calls.respond(cx, caller, payload),
             ClusterMail::Report(id) => {
@@ -101,6 +104,11 @@ impl Cluster {
     }
 
     fn update(&mut self, cx: &mut Context) {
+        if self.has_started {
+            for (node, definitions) in self.unmerged.drain(..) {
+                replication::merge(cx, node, definitions);
+            }
+        }
         cx.catalog.clear_changed();
         while let Some(&(_, service, token)) = self.deadlines.first().filter(|(at_ms, ..)| *at_ms <= cx.now.mono_ms()) {
             self.deadlines.pop_first();
@@ -113,7 +121,9 @@ impl Cluster {
         let again = (cx.catalog.is_in_force() && !is_in_force).then_some(0);
         let waiter_ms = self.replication.update(cx, is_in_force || !self.has_started, is_connecting);
         if self.has_started {
-            self.membership.was_in_force |= is_in_force;
+            if is_in_force && cx.catalog.set_was_in_force() {
+                cx.outbox.post(Body::Peers(PeersMail::InForce));
+            }
             membership::define_own_node(cx);
             self.update_members(cx);
             for _ in 0..DEFINITIONS_PER_TURN {

@@ -6,10 +6,11 @@ pub(crate) use forward::encode_answer;
 pub use forward::{BranchScan, Forward, ForwardedRequest, TxnOwner};
 
 use crate::command::{Command, Reply};
-use crate::mail::{Body, LinksMail};
+use crate::mail::{Body, ClusterMail, LinksMail};
 use crate::options::{DialTls, HostPort};
 use packhorse_access::{Access, Attempt, Verdict};
-use packhorse_model::{ConnectionId, ShardId};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, ConnectionId, ShardId};
 use std::sync::{Arc, Weak};
 
 /// Where a connection comes from.
@@ -145,6 +146,12 @@ pub enum Input<'a> {
 pub struct Mail(pub(crate) Body);
 
 impl Mail {
+    /// Returns mail for shard 0 with records that another node has stored in a shared database.
+    pub fn definitions(node: BrokerId, records: &[Vec<u8>]) -> Box<Mail> {
+        let definitions = records.iter().filter_map(|record| Wire::decode(record).ok()).collect();
+        Box::new(Mail(ClusterMail::Stored(node, definitions).into()))
+    }
+
     /// Returns mail that replaces a shard's users. Every shard must get the same snapshots in the same order.
     pub fn set_access(access: Arc<Access>) -> Box<Mail> {
         Box::new(Mail(Body::Access(access)))

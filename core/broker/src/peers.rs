@@ -82,6 +82,7 @@ impl Peers {
                 }
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
+            PeersMail::InForce => {}
             PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
             PeersMail::BridgeReleased(removal, discarded) => self.on_bridge_released(cx, &removal, discarded),
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),

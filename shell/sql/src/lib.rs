@@ -3,6 +3,7 @@
 //! A *node* is a broker id with its queues. The process that has its [`Lease`] is the *holder*, and others wait as a
 //! [`Standby`]. The lease only times a take-over. Safety comes from the [`Fence`], which every write passes.
 
+mod catalog;
 mod codec;
 mod connection;
 mod database;

@@ -1,9 +1,10 @@
 //! Announces this process in the table `member`, and reads what it needs to know about the others.
 
+use crate::catalog::CatalogReader;
 use crate::connection::runtime;
 use crate::lease::Silence;
 use crate::{Connection, Database, Error, Lease, Param, other_nodes};
-use packhorse_model::SortedMap;
+use packhorse_model::{BrokerId, SortedMap};
 use packhorse_store::OtherNode;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -87,6 +88,7 @@ pub struct Membership {
     lease: Option<Lease>,
     announced: Option<Instant>,
     silences: SortedMap<String, Silence>,
+    catalog: CatalogReader,
     other_nodes: Vec<OtherNode>,
 }
 
@@ -102,6 +104,7 @@ impl Membership {
             lease: None,
             announced: None,
             silences: SortedMap::new(),
+            catalog: CatalogReader::default(),
             other_nodes: Vec::new(),
         })
     }
@@ -113,10 +116,17 @@ impl Membership {
 
     /// Sends a heartbeat if one is due, and reads the other members.
     pub fn poll(&mut self) -> Result<ClusterView, Error> {
+        if self.lease.is_some() {
+            self.runtime.block_on(self.catalog.read(&mut self.connection, &self.name))?;
+        }
         if self.announced.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL) {
-            let sql = other_nodes::query("name <> $1", "true");
-            let rows = self.runtime.block_on(self.connection.query(&sql, &[(&self.name, Type::TEXT)]))?;
-            self.other_nodes = other_nodes::parse(&rows);
+            // A node's catalog has its subscriptions, and also tells which of them have ended while it was down.
+            let (sql, read) = (other_nodes::query("name <> $1", "broker <> ALL ($2)"), self.catalog.nodes());
+            let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&read, Type::UUID_ARRAY)];
+            self.other_nodes = other_nodes::parse(&self.runtime.block_on(self.connection.query(&sql, &params))?);
+            for node in self.other_nodes.iter_mut().filter(|node| read.contains(&Uuid::from_bytes(node.broker.0))) {
+                node.virtual_queues.clear();
+            }
             self.announce()?;
         }
         let shared =
@@ -137,6 +147,11 @@ impl Membership {
             }
         }
         Ok(view)
+    }
+
+    /// Takes the records of other nodes' catalogs that [`Membership::poll`] has read as the holder.
+    pub fn take_definitions(&mut self) -> Vec<(BrokerId, Vec<Vec<u8>>)> {
+        std::mem::take(&mut self.catalog.pages)
     }
 
     fn announce(&mut self) -> Result<(), Error> {

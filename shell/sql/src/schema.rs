@@ -19,6 +19,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { sql: include_str!("../migrations/0006_migrate.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0007_pages.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0008_fsync.sql"), additive: true },
+    Migration { sql: include_str!("../migrations/0009_catalog.sql"), additive: true },
 ];
 
 /// The schema version that this build writes.

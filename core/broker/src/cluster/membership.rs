@@ -14,8 +14,6 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     pub(super) known: KnownNodes,
-    /// The stored catalog has been put in force since the start.
-    pub(super) was_in_force: bool,
     sessions: SortedMap<SessionRef, (NodeSession, Vec<Neighbor>)>,
 }
 
@@ -91,7 +89,7 @@ impl Membership {
             broken_links
                 .extend(current().map(|(other, _)| other.node).filter(is_missing).map(|other| (one.node, other)));
         }
-        Members { others, broken_links, is_complete: self.known.has_joined && self.was_in_force }
+        Members { others, broken_links, is_complete: self.known.has_joined && cx.catalog.was_in_force() }
     }
 }
 

@@ -5,7 +5,7 @@
 use super::{framed, send};
 use crate::context::Context;
 use crate::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
-use packhorse_lane::wire::{ClusterFrame, Wire};
+use packhorse_lane::wire::{ClusterFrame, Definition, Wire};
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 use std::collections::VecDeque;
@@ -123,9 +123,8 @@ impl Replication {
                     Some(Progress { asked: Some(send_page(cx, &mut self.sent_total, from, node, after)), answered: 0 });
             }
             ClusterFrame::Page { definitions, through, is_last } => {
-                let wall_ms = cx.wall_ms();
                 self.received_total += definitions.len() as u64;
-                definitions.into_iter().for_each(|new| cx.catalog.merge(&mut cx.storage, wall_ms, new, Some(node)));
+                merge(cx, node, definitions);
                 if self.cursors.insert(node, (token, through)) != Some((token, through)) {
                     cx.storage.set_meta(MetaKind::CatalogCursor, node.encode(), Some((token, through).encode()));
                 }
@@ -164,6 +163,14 @@ impl Replication {
                 send(cx, session, ClusterFrame::Relay);
             }
         }
+        let has_stream = |node: &BrokerId| self.streams.values().any(|stream| stream.peer.node == *node);
+        if is_in_force
+            && cx.members.is_complete == cx.network.cluster.is_some()
+            && cx.members.others.keys().all(has_stream)
+        {
+            let wall_ms = cx.wall_ms();
+            cx.catalog.forget_tombstones(&mut cx.storage, wall_ms, everywhere.unwrap_or(u64::MAX));
+        }
         self.release(cx, is_in_force && !is_connecting)
     }
 
@@ -190,6 +197,11 @@ impl Replication {
             cx.when_durable(self.waiters.pop_front()?.due);
         }
     }
+}
+
+pub(super) fn merge(cx: &mut Context, from: BrokerId, definitions: Vec<Definition>) {
+    let wall_ms = cx.wall_ms();
+    definitions.into_iter().for_each(|new| cx.catalog.merge(&mut cx.storage, wall_ms, new, Some(from)));
 }
 
 /// Returns whether the path to a third node leads over this session.

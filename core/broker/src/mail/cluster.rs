@@ -2,7 +2,7 @@
 
 use super::{Body, Due, SessionRef};
 use bytes::Bytes;
-use packhorse_lane::wire::ClusterFrame;
+use packhorse_lane::wire::{ClusterFrame, Definition};
 use packhorse_model::{BrokerId, ShardId, SortedMap};
 use std::sync::Arc;
 
@@ -195,6 +195,8 @@ pub(crate) enum ClusterMail {
     Up(SessionRef, NodeSession),
     Down(SessionRef),
     Frame(SessionRef, ClusterFrame),
+    /// Records of a node's catalog, from the shared database.
+    Stored(BrokerId, Vec<Definition>),
     Call(Call),
     Respond(Caller, Bytes),
     /// Sends the message once every reachable node has the present catalog in force.

@@ -256,6 +256,8 @@ pub(crate) enum PeersMail {
     Heard(SessionRef, Standing),
     /// Whether all definitions that a node has are in force here.
     CaughtUp(SessionRef, bool),
+    /// The catalog that this node started with is in force.
+    InForce,
     /// One shard has closed the session's lanes.
     Quiet(SessionRef),
     /// `dial` is the token of the attempt, if this broker dialed.

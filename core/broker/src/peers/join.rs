@@ -133,7 +133,8 @@ impl Peers {
         if has_joined || is_founder || all_are_new || self.standings().any(|standing| standing == Standing::Joined) {
             let is_in_database = |node| cx.network.other_nodes.iter().any(|other| other.broker == node);
             let is_awaited = |node| !is_in_database(node) && self.may_answer(node);
-            let is_waiting = waited_ms < WAIT_MS && self.known_members(cluster).any(is_awaited);
+            let is_waiting =
+                waited_ms < WAIT_MS && (!cx.catalog.was_in_force() || self.known_members(cluster).any(is_awaited));
             return if is_waiting { (Routing::Deferred, Standing::Searching) } else { Default::default() };
         }
         let wait_ms = if all_seeds_are(&[Own, Unreachable, Refused]) { FAILED_WAIT_MS } else { WAIT_MS };

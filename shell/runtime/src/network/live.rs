@@ -3,7 +3,7 @@
 use super::{Reachable, options};
 use crate::load::{Effective, Mistake};
 use crate::reload::{Commit, Reloadable};
-use packhorse_broker::{Command, NetworkCommand, NetworkOptions};
+use packhorse_broker::{Command, Mail, NetworkCommand, NetworkOptions};
 use packhorse_net::{Mailbox, Post};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -17,6 +17,8 @@ struct State {
     amendment: Box<dyn Fn(&mut NetworkOptions) + Send>,
     /// The shard that takes changes, once it has its first options.
     shard: Option<Arc<Mailbox>>,
+    /// What waits for that shard.
+    unposted: Vec<Post>,
     is_draining: bool,
 }
 
@@ -31,7 +33,8 @@ impl State {
 impl Network {
     pub(crate) fn new(settings: &Effective, listeners: Reachable) -> Result<Network, Mistake> {
         let configured = options(settings, &listeners)?;
-        let state = State { configured, amendment: Box::new(|_| {}), shard: None, is_draining: false };
+        let state =
+            State { configured, amendment: Box::new(|_| {}), shard: None, unposted: Vec::new(), is_draining: false };
         Ok(Network { listeners, state: Mutex::new(state) })
     }
 
@@ -43,7 +46,17 @@ impl Network {
     pub(crate) fn subscribe(&self, shard: &Arc<Mailbox>) -> NetworkOptions {
         let mut state = self.state();
         state.shard = Some(Arc::clone(shard));
+        state.unposted.drain(..).for_each(|post| shard.post(post));
         state.options()
+    }
+
+    /// Sends mail to the shard that takes changes. Mail from before its start precedes its first client.
+    pub(crate) fn post(&self, mail: Box<Mail>) {
+        let mut state = self.state();
+        match &state.shard {
+            Some(shard) => shard.post(Post::Mail(mail)),
+            None => state.unposted.push(Post::Mail(mail)),
+        }
     }
 
     /// Replaces what is applied on top of the configuration.

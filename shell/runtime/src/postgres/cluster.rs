@@ -7,7 +7,7 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::Effective;
 use crate::network::{self, Reachable};
-use packhorse_broker::{FailoverServer, HostPort, NetworkOptions, Secret};
+use packhorse_broker::{FailoverServer, HostPort, Mail, NetworkOptions, Secret};
 use packhorse_http::Phase;
 use packhorse_sql::{ClusterView, Database, Error, ErrorKind, Lease, MemberAddress, Membership};
 use std::sync::Arc;
@@ -63,6 +63,9 @@ impl Cluster {
     /// Applies what has changed since the last call.
     pub(super) fn refresh(&mut self) -> Result<(), Error> {
         let view = self.membership.poll()?;
+        for (node, records) in self.membership.take_definitions() {
+            self.services.network.post(Mail::definitions(node, &records));
+        }
         if self.view.as_ref().is_none_or(|old| old.users_revision != view.users_revision) {
             let unreadable = |error| ErrorKind::Unavailable.error(format!("the previous users stay in force: {error}"));
             if self.services.accounts.reload(None).map_err(unreadable)? {

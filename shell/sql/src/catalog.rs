@@ -1,0 +1,44 @@
+//! Reads what the other nodes of the database have added to their catalogs, whether or not they are running.
+
+use crate::{Connection, Error, Param};
+use packhorse_model::{BrokerId, SortedMap};
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+/// The key of a record is its position, which rises with each change.
+const ENDS: &str = "
+    SELECT id, broker, key FROM packhorse.node,
+        LATERAL (SELECT key FROM packhorse.definition WHERE node = id AND kind = 21 ORDER BY key DESC LIMIT 1) AS last
+    WHERE name <> $1 AND state = 'active'";
+const PAGE: &str =
+    "SELECT key, value FROM packhorse.definition WHERE node = $1 AND kind = 21 AND key > $2 ORDER BY key LIMIT 4096";
+
+#[derive(Default)]
+pub(crate) struct CatalogReader {
+    /// The last key that was read of each node.
+    cursors: SortedMap<BrokerId, Vec<u8>>,
+    pub(crate) pages: Vec<(BrokerId, Vec<Vec<u8>>)>,
+}
+
+impl CatalogReader {
+    /// Appends the new records to `pages`.
+    pub(crate) async fn read(&mut self, connection: &mut Connection, own_name: &str) -> Result<(), Error> {
+        for node in connection.query(ENDS, &[(&own_name, Type::TEXT)]).await? {
+            let (id, broker): (i32, _) = (node.get("id"), BrokerId(node.get::<_, Uuid>("broker").into_bytes()));
+            let cursor = self.cursors.entry(broker).or_default();
+            while cursor[..] < *node.get::<_, &[u8]>("key") {
+                let params: [Param<'_>; 2] = [(&id, Type::INT4), (&*cursor, Type::BYTEA)];
+                let rows = connection.query(PAGE, &params).await?;
+                let Some(last) = rows.last() else { break };
+                *cursor = last.get("key");
+                self.pages.push((broker, rows.iter().map(|row| row.get("value")).collect()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the nodes whose catalogs have been read.
+    pub(crate) fn nodes(&self) -> Vec<Uuid> {
+        self.cursors.keys().map(|node| Uuid::from_bytes(node.0)).collect()
+    }
+}
