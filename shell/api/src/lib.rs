@@ -10,6 +10,7 @@
 #[macro_use]
 mod macros;
 
+pub mod catalog;
 pub mod clients;
 pub mod config;
 pub mod definitions;

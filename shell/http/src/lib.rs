@@ -8,6 +8,7 @@ mod access;
 mod api;
 mod arguments;
 mod backup;
+mod catalog;
 mod clients;
 mod console;
 mod database;

@@ -5,7 +5,9 @@ use crate::api::{self, App};
 use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::users::{self, permissions, tokens};
-use crate::{backup, clients, definitions, network, operations, purge, queues, reload, settings, topics, transactions};
+use crate::{
+    backup, catalog, clients, definitions, network, operations, purge, queues, reload, settings, topics, transactions,
+};
 use axum::Router;
 use axum::routing::{MethodFilter, on};
 use std::sync::Arc;
@@ -99,6 +101,8 @@ routes! {
         GET "/lanes" Viewer => network::list_lanes;
         GET "/lanes/{id}" Viewer => network::get_lane;
         GET "/cluster" Viewer => network::get_cluster;
+        GET "/cluster/catalog" Admin => catalog::get_catalog;
+        POST "/cluster/resolve" Admin => catalog::resolve_conflicts;
         POST "/cluster/drain" Admin => network::drain;
         DELETE "/cluster/drain" Admin => network::cancel_drain;
         POST "/cluster/abandon-peer" Admin => network::abandon_peer;

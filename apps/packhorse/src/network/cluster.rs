@@ -8,6 +8,7 @@ use crate::output::escape;
 use crate::table::{Cell, Table};
 use crate::{CommandResult, End};
 use clap::Subcommand;
+use packhorse_api::catalog::{Catalog, ResolveArguments};
 use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
 use packhorse_runtime::parse_duration;
 use std::time::{Duration, Instant};
@@ -48,6 +49,20 @@ pub(crate) enum Verb {
     ///
     /// `packhorse status` lists them under the alarm `messages-stranded`.
     DiscardStranded(Online),
+    /// Show the definitions that differ between nodes, and a digest of all definitions
+    Catalog(Online),
+    /// Give all nodes one node's version of the definitions that differ
+    ///
+    /// That includes users and their rights. `packhorse cluster catalog` lists what is affected.
+    Resolve {
+        /// Only the definition of this name
+        name: Option<String>,
+        /// Name or broker id of the node whose version is to be used
+        #[arg(long, value_name = "NODE")]
+        from: String,
+        #[command(flatten)]
+        online: Online,
+    },
 }
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
@@ -59,6 +74,11 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |answer: Answer<Discarded>| {
             outln!("{} discarded", count_is(answer.discarded));
         }),
+        Verb::Catalog(online) => get(online, "/api/v1/cluster/catalog", print_catalog),
+        Verb::Resolve { name, from, online } => {
+            let body = body(&ResolveArguments { from: Some(from.clone()), name: name.clone() });
+            request(online, Method::POST, "/api/v1/cluster/resolve", &body, print_catalog)
+        }
         Verb::AbandonPeer { peer, online } => {
             let body = body(&AbandonArguments { peer: Some(peer.clone()) });
             request(online, Method::POST, "/api/v1/cluster/abandon-peer", &body, |answer: Answer<Abandoned>| {
@@ -66,6 +86,23 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
                 outln!("peer {} abandoned; {messages} available again", escape(&answer.peer));
             })
         }
+    }
+}
+
+fn print_catalog(catalog: Answer<Catalog>) {
+    outln!(
+        "definitions: {}, conflicts: {}, digest: {}",
+        catalog.definitions,
+        catalog.conflicts.len(),
+        escape(&catalog.digest)
+    );
+    if !catalog.conflicts.is_empty() {
+        let mut table = Table::new(&["KIND", "NAME", "NODES BY VERSION"]);
+        for conflict in &catalog.conflicts {
+            let nodes = Vec::from_iter(conflict.nodes.iter().map(|same| same.join(", "))).join(" | ");
+            table.row(cells![conflict.kind, conflict.name, nodes]);
+        }
+        table.print();
     }
 }
 

@@ -34,6 +34,7 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
             NetworkReply::Lanes { lanes: lanes.collect(), more: ids.next().is_some() }
         }
         NetworkCommand::ClusterStatus | NetworkCommand::ClusterDrain(_) => NetworkReply::Cluster(Box::default()),
+        NetworkCommand::Catalog | NetworkCommand::ResolveConflicts { .. } => NetworkReply::Catalog(Box::default()),
         NetworkCommand::AbandonPeer(_) => NetworkReply::Abandoned { lanes: 1, messages: 2 },
         _ => NetworkReply::Done,
     }
@@ -43,6 +44,7 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
 pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
     match (method, path) {
         ("put", "/api/v1/bridges/{bridge}") => Some(r#"{"peer": "b", "include": ["q"]}"#),
+        ("post", "/api/v1/cluster/resolve") => Some(r#"{"from": "b"}"#),
         ("post", "/api/v1/cluster/abandon-peer") => Some(r#"{"peer": "b"}"#),
         _ => None,
     }
