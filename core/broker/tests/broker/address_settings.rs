@@ -14,12 +14,12 @@ fn patch(text: &str) -> PolicyPatch {
     patch
 }
 
-fn declaration(name: &str, settings: &str) -> Command {
+pub(crate) fn declaration(name: &str, settings: &str) -> Command {
     Command::Settings(SettingsCommand::Declare { name: name.into(), own: patch(settings) })
 }
 
 /// A name without a value is unset.
-fn change(name: &str, settings: &str) -> Command {
+pub(crate) fn change(name: &str, settings: &str) -> Command {
     let unset = settings.split(' ').filter(|word| !word.contains('=')).map(String::from).collect();
     Command::Settings(SettingsCommand::Update { name: name.into(), set: patch(settings), unset })
 }

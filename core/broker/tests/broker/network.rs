@@ -1,6 +1,7 @@
 //! Bridges and clusters between whole brokers. The fault scenarios are in the simulator.
 
 mod bridges;
+mod catalog;
 mod cluster;
 mod identity;
 mod joining;
@@ -14,7 +15,7 @@ mod topics;
 
 use crate::topics::Sub;
 use crate::world::{self, Mesh, Msg};
-use packhorse_broker::{OnFull, QueueLimits, QueuePatch};
+use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -39,11 +40,23 @@ impl Sub<'_> {
 
     pub(crate) fn take_at(self, mesh: &mut Mesh, node: usize, client_id: &str) -> Vec<u64> {
         let (c, link) = self.listen_at(mesh, node, client_id);
+        mesh.pass(1_000);
         mesh[node][c].accept_all(link);
         mesh[node][c].close();
         mesh[node].run();
         mesh[node][c].numbers(link)
     }
+}
+
+/// Returns the error condition, which is empty on success.
+fn unsubscribe_at(mesh: &mut Mesh, node: usize, c: world::C, name: &str) -> String {
+    let link = crate::topics::attach(&mut mesh[node], c, name, None);
+    mesh.run();
+    if mesh[node][c].links[link].attached {
+        mesh[node][c].detach(link, true);
+        mesh.run();
+    }
+    mesh[node][c].links[link].ended.clone().unwrap()
 }
 
 fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<Item = Msg>) {
@@ -57,5 +70,8 @@ fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<I
 
 fn limit(mesh: &mut Mesh, node: usize, queue: &str, max_messages: u64) {
     let limits = QueueLimits { max_messages: Some(max_messages), max_bytes: None, on_full: OnFull::Reject };
-    mesh[node].put(queue, QueuePatch { limits: Some(limits), ..QueuePatch::default() });
+    mesh.execute(
+        node,
+        Command::QueuePut { name: queue.into(), patch: QueuePatch { limits: Some(limits), ..QueuePatch::default() } },
+    );
 }

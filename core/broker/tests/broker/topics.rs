@@ -81,7 +81,7 @@ impl Sub<'_> {
     }
 }
 
-fn attach(world: &mut World, c: C, name: &str, source: Option<Source<'_>>) -> usize {
+pub(crate) fn attach(world: &mut World, c: C, name: &str, source: Option<Source<'_>>) -> usize {
     let attach =
         Attach { name, role: Role::Receiver, source, target: Some(Target::default().into()), ..Attach::default() };
     let link = world[c].attach(0, &attach);

@@ -160,7 +160,7 @@ fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
 #[test]
 fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
     clusters(|mesh| {
-        limit(mesh, A, "limited", 4);
+        crate::address_settings::set_rules(&mut mesh[A], &[("limited", "max_messages=4 full=reject")]);
         mesh[A].fill("visiting", 0..5);
         let c = mesh[B].client("holder");
         mesh[B][c].receiver("visiting", 3);

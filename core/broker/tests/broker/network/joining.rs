@@ -155,7 +155,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
         [B, C].into_iter().for_each(|node| mesh[node].fill("topic://VirtualTopic.T", [node as u64]));
         assert_eq!(mesh.consume(A, QUEUE, 2_000).len(), 2);
         for node in [A, B, C] {
-            mesh[node].ask(Command::QueueDelete { name: QUEUE.into(), force: true, by: None });
+            mesh.execute(node, Command::QueueDelete { name: QUEUE.into(), force: true, by: None });
             mesh.pass(10);
         }
         assert_eq!([A, B, C].map(|node| mesh[node].exists(QUEUE)), [false; 3]);

@@ -1,7 +1,7 @@
 //! Selectors, groups and exclusive consumers over on-demand bridges and in clusters.
 
 use super::{A, B, C};
-use crate::matching::{closing, configure, grouped, select, send, tagged};
+use crate::matching::{closing, grouped, select, send, tagged};
 use crate::world::{self, Mesh, mesh, meshes};
 use packhorse_broker::{BridgeDirection, BridgeMode};
 
@@ -174,7 +174,7 @@ fn a_group_leaves_a_relay_when_a_shorter_route_appears() {
 #[test]
 fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
     networks(|mesh| {
-        configure(&mut mesh[A], "exclusive", "true");
+        mesh.execute(A, crate::address_settings::declaration("q", "exclusive=true"));
         let remote = Consumer::new(mesh, B, "", 100);
         send(&mut mesh[A], [grouped(0, "g")]);
         mesh.pass(500);
@@ -245,7 +245,7 @@ fn selectors_are_relayed_through_a_broker_with_a_selector_of_its_own() {
 #[test]
 fn an_exclusive_queue_serves_its_local_consumer_or_else_one_peer() {
     networks(|mesh| {
-        configure(&mut mesh[A], "exclusive", "true");
+        mesh.execute(A, crate::address_settings::declaration("q", "exclusive=true"));
         let [local, first, second] = [(A, 1), (B, 99), (C, 99)].map(|(at, credit)| Consumer::new(mesh, at, "", credit));
         mesh[A].fill("q", 0..20);
         mesh.pass(2_000);

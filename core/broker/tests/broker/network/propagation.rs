@@ -1,7 +1,7 @@
 //! A durable subscription is acknowledged once the connected nodes have stored it.
 
 use super::{A, B, C};
-use crate::topics::{DURABLE, PLAIN, TOPIC};
+use crate::topics::{DURABLE, TOPIC};
 use crate::world::{Mesh, meshes};
 use packhorse_broker::{Command, QueuePatch, SubscriptionDefinition, TopicCommand};
 
@@ -63,7 +63,7 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 let id = mesh[A].command(0, Command::Topics(TopicCommand::SubscriptionPut(definition)));
                 assert_waits_for_b(mesh, TOPIC, |mesh| mesh[A].reply(id).is_some());
             }
-            assert_eq!(mesh[A].queue("t::a/s").counters.depth, 1, "{way}");
+            assert_eq!(mesh.depths("t::a/s").iter().sum::<u64>(), 1, "{way}");
         });
     }
 }
@@ -102,7 +102,7 @@ fn a_node_that_is_connected_only_to_a_third_one_is_awaited_too() {
         mesh[C].fill(TOPIC, [7]);
         mesh.separated.clear();
         mesh.pass(5_000);
-        assert_eq!(mesh[B].queue("t::a/s").counters.depth, 1);
+        assert_eq!(mesh.depths("t::a/s"), [0, 0, 1]);
     });
 }
 
@@ -145,7 +145,7 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
 }
 
 #[test]
-fn nothing_waits_for_an_old_node_or_for_a_known_or_non_durable_subscription() {
+fn nothing_waits_for_an_old_node_or_for_a_known_subscription() {
     meshes(2, |mesh| {
         mesh.lane_version = Some(3);
         cluster(mesh, &[A, B]);
@@ -156,7 +156,6 @@ fn nothing_waits_for_an_old_node_or_for_a_known_or_non_durable_subscription() {
         cluster(mesh, &[A, B]);
         DURABLE.take_at(mesh, A, "a");
         DURABLE.take(&mut mesh[A], "a");
-        PLAIN.take(&mut mesh[A], "a");
     });
 }
 

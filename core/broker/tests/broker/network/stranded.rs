@@ -111,6 +111,7 @@ fn messages_stay_when_their_bridge_is_narrowed_or_their_node_is_abandoned() {
         assert_eq!(received(mesh, B), [0, 1, 2]);
     });
     once(2, |mesh| {
+        mesh.lane_version = Some(4);
         [A, B].into_iter().for_each(|node| mesh.join(node, "main", "secret"));
         backlog_for(mesh, B);
         mesh.ask(A, NetworkCommand::AbandonPeer("b".into())).unwrap();
@@ -135,8 +136,9 @@ fn messages_stay_when_a_broker_on_their_way_removes_its_bridge() {
 
 #[test]
 fn a_renamed_cluster_delivers_what_waited_in_order() {
-    for publishes_early in [false, true] {
+    for (publishes_early, version) in [(false, Some(4)), (true, Some(4)), (true, None)] {
         meshes(2, |mesh| {
+            mesh.lane_version = version;
             [A, B].into_iter().for_each(|node| mesh.join(node, "shop", "secret"));
             backlog_for(mesh, B);
             for node in [A, B] {
@@ -156,6 +158,8 @@ fn a_renamed_cluster_delivers_what_waited_in_order() {
 #[test]
 fn a_topic_that_can_have_no_forwarder_refuses_messages() {
     once(2, |mesh| {
+        // Nodes that share a catalog need no forwarders for durable subscriptions.
+        mesh.lane_version = Some(4);
         [A, B].into_iter().for_each(|node| mesh.join(node, "main", "secret"));
         mesh.options[A].max_queues = 1;
         mesh.configure(A);

@@ -124,7 +124,7 @@ fn a_durable_subscription_follows_its_client_to_another_node() {
         assert_eq!(mesh[C][c].numbers(link), Vec::from_iter(0..10));
         mesh[C][c].detach(link, false);
         mesh.run();
-        assert_eq!(unsubscribe(&mut mesh[C], c, "s"), "");
+        assert_eq!(super::unsubscribe_at(mesh, C, c, "s"), "");
         send(mesh, A, 10..11);
         assert_eq!((topic(&mut mesh[B]).subscriptions, topic(&mut mesh[A]).unrouted_total), (0, 1));
         assert_eq!(DURABLE.take_at(mesh, B, "a"), NOTHING);
@@ -204,7 +204,7 @@ fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
             mesh.pass(1_000);
             let (c, link) = new.listen_at(mesh, A, "a");
             mesh.pass(1_000);
-            assert_eq!((mesh[A][c].numbers(link), topic(&mut mesh[B]).subscriptions), (vec![2], 0));
+            assert_eq!((mesh[A][c].numbers(link), topic(&mut mesh[B]).subscriptions), (vec![2], 1));
         });
     }
 }

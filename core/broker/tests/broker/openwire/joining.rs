@@ -24,7 +24,7 @@ fn sends_and_commits_fail_before_the_node_has_joined_and_asynchronous_sends_are_
         jms.close(world);
         mesh.isolated.clear();
         mesh.pass(20_000);
-        assert_eq!(mesh[0].queue("t::a/s").counters.depth, 1);
+        assert_eq!(mesh.depths("t::a/s"), [0, 1]);
     });
 }
 
@@ -39,5 +39,21 @@ fn a_durable_consumer_is_acknowledged_when_the_other_node_knows_it() {
         assert_eq!(jms.result(&mut mesh[0], id), PENDING);
         mesh.run();
         assert_eq!(jms.result(&mut mesh[0], id), OK);
+    });
+}
+
+#[test]
+fn a_wildcard_consumer_works_on_a_node_that_lacks_the_messages() {
+    meshes(2, |mesh| {
+        (0..2).for_each(|node| mesh.join(node, "main", "secret"));
+        let mut producer = Jms::connect(&mut mesh[0], "ID:p");
+        producer.fill(&mut mesh[0], "orders.old", [1]);
+        mesh.pass(1_000);
+        let mut jms = Jms::connect(&mut mesh[1], "ID:w");
+        jms.ok(&mut mesh[1], consume("orders.>", 9));
+        mesh.pass(1_000);
+        producer.fill(&mut mesh[0], "orders.new", [2]);
+        mesh.pass(1_000);
+        assert_eq!(jms.events(&mut mesh[1]), "1 2");
     });
 }

@@ -137,7 +137,10 @@ impl Mesh {
                 self.nodes.iter_mut().filter_map(|node| Some(node.next_deadline()?.saturating_sub(node.now.mono_us)));
             let step_us = waits.fold(left_us, u64::min);
             assert!(step_us > 0, "a deadline stays in the past");
-            self.nodes.iter_mut().for_each(|node| node.now.mono_us += step_us);
+            self.nodes.iter_mut().for_each(|World { now, .. }| {
+                now.wall_ms += ((now.mono_us + step_us) / 1000 - now.mono_ms()) as i64;
+                now.mono_us += step_us;
+            });
             (left_us, wakeups) = (left_us - step_us, wakeups + 1);
             self.run();
         }
@@ -192,6 +195,14 @@ impl Mesh {
             Reply::Refused(refusal) => Err(refusal.code),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Runs a command that may wait for other nodes.
+    pub(crate) fn execute(&mut self, node: usize, command: Command) -> Reply {
+        let shard = self[node].next_shard();
+        let id = self[node].command(shard, command);
+        self.run();
+        self[node].reply(id).expect("a command is answered")
     }
 
     /// Adds or replaces a bridge for all queues, named after its peer.
