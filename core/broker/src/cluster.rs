@@ -43,6 +43,8 @@ impl Cluster {
     pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: ClusterMail) {
         self.due_ms = Some(0);
         match mail {
+            // The other shards know no nodes, but report that when they stop.
+            ClusterMail::Known(_) if cx.shard() != REGISTRY => {}
             ClusterMail::Known(known) => {
                 self.membership.known = known;
                 if cx.network.cluster.is_some() && !std::mem::replace(&mut self.has_started, true) {
