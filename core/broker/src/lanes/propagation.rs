@@ -123,6 +123,9 @@ impl Propagation {
     pub(super) fn hold(&mut self, cx: &mut Context, queues: &QueueSet, acknowledgement: Box<Acknowledgement>) {
         if queues.topics().is_propagated(acknowledgement.queue) {
             cx.when_durable(acknowledgement.due);
+        } else if acknowledgement.link.is_none() {
+            // Without a consumer, nothing but the catalog has changed.
+            cx.when_replicated(acknowledgement.due);
         } else {
             self.own.push(cx, None, acknowledgement);
         }

@@ -1,6 +1,6 @@
 //! Membership, redistribution and drain.
 
-use super::{A, B, C, fresh, limit};
+use super::{A, B, C, fresh};
 use crate::world::{Mesh, meshes};
 use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand};
 
