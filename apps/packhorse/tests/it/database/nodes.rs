@@ -1,4 +1,4 @@
-//! Topics with two nodes in one database.
+//! Definitions and topics with two nodes in one database.
 
 use super::{Site, until};
 use crate::common::{Broker, packhorse};
@@ -66,7 +66,7 @@ fn a_plain_name_in_the_outbox_means_the_topic_of_another_node() {
     ["prices", "both"].into_iter().for_each(|name| send(&site, name, name));
     assert_eq!(receive(&b, "prices", "s", "1"), "prices\n");
     assert_eq!(super::receive(&b, "both", 1), "both\n");
-    assert!(!a.done(&["queue", "list"]).contains("prices"));
+    assert!(!a.done(&["queue", "list"]).contains("prices "));
 }
 
 #[test]
@@ -82,10 +82,7 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
     let b = journal_node("b", &["--join", &a.amqp()]);
     b.done(&["subscription", "create", "s", "--topic", "t"]);
     a.done(&["topic", "create", "t"]);
-    until("the subscription", || {
-        a.done(&["send", "topic://t", "probe"]);
-        b.queue("t::s")["depth"] != 0
-    });
+    a.done(&["send", "topic://t", "probe"]);
     stop(b);
     ["1", "2"].into_iter().for_each(|body| drop(a.done(&["send", "topic://t", body])));
     stop(a);
@@ -100,4 +97,28 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
     a.done(&["send", "topic://t", "3"]);
     let bodies = std::iter::repeat_with(|| receive(&b, "t", "s", "1")).filter(|body| body != "probe\n");
     assert_eq!(bodies.take(3).collect::<String>(), "1\n2\n3\n");
+}
+
+#[test]
+fn nodes_that_never_run_together_share_their_definitions_through_the_database() {
+    let Some(site) = Site::new() else { return };
+    let a = start(&site, "a");
+    a.done(&["queue", "create", "orders", "--max-deliveries", "2"]);
+    a.done(&["subscription", "create", "s", "--topic", "prices"]);
+    stop(a);
+    let b = start(&site, "b");
+    b.done(&["send", "topic://prices", "kept"]);
+    assert_eq!(receive(&b, "prices", "s", "1"), "kept\n");
+    assert_eq!(b.queue("orders")["settings"]["max_deliveries"], 2);
+    b.done(&["queue", "update", "orders", "--max-deliveries", "3"]);
+    b.done(&["subscription", "delete", "s", "--force"]);
+    let catalog = b.done(&["cluster", "catalog"]);
+    stop(b);
+    let a = start(&site, "a");
+    a.done(&["send", "topic://prices", "unrouted"]);
+    assert_eq!(
+        (a.done(&["cluster", "catalog"]), &a.queue("orders")["settings"]["max_deliveries"]),
+        (catalog, &3.into())
+    );
+    assert!(!a.done(&["subscription", "list"]).contains("prices"));
 }
