@@ -151,8 +151,10 @@ impl Browsing<'_, '_> {
         for level in (0..10u8).rev() {
             let Some(list) = self.cx.entries.reader().list(level) else { continue };
             let from = &mut browser.from[usize::from(level)];
-            let is_held = |slot: &Slot| {
-                slot.packed.state() == State::Acquired && !self.relocations.contains(level, slot.sequence)
+            let is_held = |slot: &Slot| match slot.packed.state() {
+                State::Acquired => !self.relocations.contains(level, slot.sequence),
+                State::Moving => browser.options.sees_moving,
+                _ => false,
             };
             let (sequence, place) = match list.visible(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),

@@ -243,6 +243,11 @@ impl Entries {
         }
     }
 
+    /// Returns where an entry comes from, if it has arrived from another broker.
+    pub fn origin_of(&self, sequence: Sequence) -> Option<Origin> {
+        self.reader().origin(sequence)
+    }
+
     /// Restores the origins of recovered entries.
     pub fn recover_origins(&mut self, run: OriginRun) {
         self.rare.origins.insert(run);

@@ -603,7 +603,7 @@ impl IndexedEntries {
             match slot.packed.state() {
                 _ if slot.packed.resident(oldest_resident) => {}
                 State::Available => entries.set_aside(level, place, turn, out),
-                State::Acquired => skip(slot.sequence),
+                State::Acquired | State::Moving => skip(slot.sequence),
                 _ => {}
             }
         };

@@ -13,4 +13,6 @@ pub struct ConsumerOptions {
     pub priority: i32,
     /// While exclusive consumers are attached, one of them gets messages, and all other consumers wait.
     pub exclusive: bool,
+    /// A browser also sees the entries that are moving to another broker.
+    pub sees_moving: bool,
 }

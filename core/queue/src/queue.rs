@@ -367,7 +367,7 @@ impl Queue {
     pub fn on_prefix_loaded(&mut self, sequence: Sequence, readable: bool, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         match self.entries.find_live(sequence).filter(|_| !readable) {
             Some((level, place, State::Available)) => self.entries.set_aside(level, place, turn, out),
-            Some((level, _, State::Acquired)) => self.browsers.skip(level, sequence),
+            Some((level, _, State::Acquired | State::Moving)) => self.browsers.skip(level, sequence),
             _ => {}
         }
         if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
