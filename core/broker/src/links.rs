@@ -5,6 +5,7 @@
 
 mod access;
 mod ack_modes;
+mod browsing;
 mod client_ids;
 mod consumer;
 mod credit;
@@ -30,6 +31,7 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
+pub(crate) use browsing::{Browsing, CURSORS, Holder};
 pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
 pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
@@ -42,6 +44,7 @@ pub(crate) use peer::PeerReport;
 pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
 pub(crate) use subscribe::TopicSpec;
+pub(crate) use temporary::TemporaryService;
 pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
 pub(crate) use txn_work::TxnWork;
 
@@ -109,6 +112,8 @@ pub(crate) struct Links {
     /// Registry only.
     client_ids: SortedMap<Arc<str>, client_ids::Rivals>,
     temporaries: Temporaries,
+    browsers: browsing::Browsers,
+    cursors: browsing::Cursors,
 }
 
 impl Links {
@@ -149,7 +154,7 @@ impl Links {
         self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 11] {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 12] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -161,6 +166,7 @@ impl Links {
             ("large frames", self.whole_reads.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
+            ("cluster browsers", self.browsers.len() + self.cursors.len()),
             ("client sessions", self.client_sessions.len()),
         ]
     }
@@ -219,6 +225,7 @@ pub(crate) struct Branches<'a> {
 pub(crate) struct Addresses<'a> {
     cx: &'a Context,
     topology: &'a Topology,
+    temporaries: &'a Temporaries,
 }
 
 impl<'a> Broker<'a> {
@@ -238,7 +245,7 @@ impl<'a> Broker<'a> {
 
     #[inline]
     pub(crate) fn addresses(&self) -> Addresses<'_> {
-        Addresses { cx: self.cx, topology: self.topology }
+        Addresses { cx: self.cx, topology: self.topology, temporaries: &self.links.temporaries }
     }
 
     #[inline]
@@ -318,6 +325,7 @@ impl<'a> Broker<'a> {
                 self.announce(event, deliver);
             }
             LinksMail::QueueDeleted(queue) => {
+                self.links.browsers.on_queue_deleted(self.cx, queue);
                 let event = self.on_queue_deleted(queue);
                 self.announce(event, deliver);
                 self.links.tell_producers(self.cx, queue, || Answer::Ended(Error::deleted_queue(queue)))

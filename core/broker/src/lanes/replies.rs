@@ -2,7 +2,8 @@
 //!
 //! They enter a *proxy*: a transient queue of the same name on the registry shard. The proxy looks the name up at its
 //! peers, which create proxies in turn until the home answers with demand. Ordinary lanes then follow that demand,
-//! without any record. A proxy ends when the destination does, or when it has long had no way there.
+//! without any record. A proxy ends when the destination does, or when it has long had no way to a home outside
+//! the cluster.
 
 use super::inlet::relays;
 use super::pairing::Pairing;
@@ -122,8 +123,10 @@ impl ReplyPath {
     fn steer(&mut self, env: &mut Env<'_>, pairings: &mut [Pairing]) -> Option<&'static str> {
         let is_home = |pairing: &Pairing| pairing.session.peer() == self.home;
         let has_way = pairings.iter().any(|pairing| pairing.may_send && pairing.has_demand());
+        // A node announces the end of its destinations, so its replies wait for as long as it is a member.
+        let is_node = env.cx.members.others.get(&self.home).is_some_and(|member| !member.is_legacy);
         let says_gone = |pairing: &Pairing| match pairing.remote.refusal {
-            Some(LaneRefusal::Gone) => is_home(pairing) || !has_way,
+            Some(LaneRefusal::Gone) => is_home(pairing) || !has_way && !is_node,
             Some(LaneRefusal::NotFound) => is_home(pairing),
             _ => false,
         };
@@ -135,7 +138,7 @@ impl ReplyPath {
             let asks = pairing.may_send && if is_neighbor { is_home(pairing) } else { !has_way };
             pairing.lookup_hops = Some(if asks { self.hops } else { 0 });
         }
-        self.lost_ms = (!has_way).then(|| self.lost_ms.unwrap_or(env.now_ms()));
+        self.lost_ms = (!has_way && !is_node).then(|| self.lost_ms.unwrap_or(env.now_ms()));
         let is_given_up = env.queue().is_some() && env.has_reached(self.lost_ms? + UNREACHABLE_MS);
         is_given_up.then_some("the broker of the temporary destination cannot be reached")
     }

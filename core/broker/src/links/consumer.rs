@@ -2,6 +2,7 @@
 //!
 //! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links are unaffected.
 
+use super::browsing::{ALL_NODES, Holder};
 use super::settle::{RETURN_SEEN, Unsettled};
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
@@ -160,22 +161,36 @@ impl Consumer {
             Control::ReturnPending => self.return_pending(broker),
             Control::Halt(answer_to) => {
                 self.halted = true;
+                if self.id == ALL_NODES {
+                    broker.links.browsers.set_credit(broker.cx, self.link, 0, false);
+                }
                 broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
             }
             Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
             Control::EndHalt => self.halted = false,
-            Control::RetainOnRollback => {
-                broker.request(self.queue, Request::Input(Input::Retain { consumer: self.id }))
-            }
+            Control::RetainOnRollback => self.tell_queue(broker, Input::Retain { consumer: self.id }),
             Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
             Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
-                broker.request(self.queue, Request::Input(Input::Redelivered { key }))
+                self.tell_queue(broker, Input::Redelivered { key })
             }
             Control::Expired(delivery) if let Some(key) = self.unsettled.remove(delivery) => {
-                broker.request(self.queue, Request::Input(Input::Expire { key }))
+                self.tell_queue(broker, Input::Expire { key })
             }
             Control::Redelivered(_) | Control::Expired(_) => {}
         }
+    }
+
+    /// The keys of a browser of all nodes mean nothing to the local queue.
+    fn tell_queue(&self, broker: &mut Broker<'_>, input: Input<'static>) {
+        if self.id != ALL_NODES {
+            broker.request(self.queue, Request::Input(input));
+        }
+    }
+
+    /// Returns the node that has a message, if this is a browser of all nodes.
+    #[inline]
+    pub(crate) fn holder_of(&self, broker: &Broker<'_>, key: DeliveryKey) -> Option<Holder> {
+        if self.id == ALL_NODES { broker.links.browsers.holder(broker.cx, self.link, key) } else { None }
     }
 
     /// Returns how many deliveries are pending or unsettled.
@@ -260,6 +275,9 @@ impl Consumer {
             covered = covered.min(self.received + u64::from(window).saturating_sub(self.in_flight()));
         }
         self.granted = covered.min(ahead);
+        if self.id == ALL_NODES {
+            return broker.links.browsers.set_credit(broker.cx, self.link, self.granted, window.drain && !self.blocked);
+        }
         let further = (covered - self.granted) as u32;
         broker.request(
             self.queue,
@@ -333,7 +351,7 @@ impl Consumer {
         if let Some(id) = id {
             self.unsettled.remove(id);
         }
-        broker.request(self.queue, Request::Input(Input::Unreadable { key }));
+        self.tell_queue(broker, Input::Unreadable { key });
     }
 
     /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.

@@ -102,6 +102,6 @@ impl Broker<'_> {
     /// Waits until all that this shard has asked of any queue is durable. Returns how many answers follow.
     pub(crate) fn barrier(&mut self, receipt: Receipt) -> u32 {
         self.cx.outbox.send_to_all(|| Body::Links(LinksMail::Barrier(receipt)));
-        self.config().shards.into()
+        u32::from(self.config().shards) + u32::from(self.await_deleted_temporaries(receipt))
     }
 }

@@ -1,21 +1,23 @@
 //! Tells connections about new queues and about temporary destinations, for wildcard consumers and advisories.
 
-use super::{Broker, Event};
+use super::{Broker, Event, TemporaryService};
 use crate::error::Error;
 use crate::mail::{LinkRef, Principal, QueueDefinition};
 use packhorse_access::{Right, Role};
 use packhorse_model::{ConnectionId, Pattern, QueueId, QueueKind, QueueName, SortedMap};
 use std::sync::Arc;
 
-/// A temporary destination of this broker.
+/// A temporary destination of this broker or of another node.
 #[derive(Clone, Debug)]
 pub(crate) struct TemporaryInfo {
     pub(crate) is_topic: bool,
     /// The name that its creator chose, or else the broker's.
     pub(crate) alias: Arc<str>,
-    name: QueueName,
+    pub(super) name: QueueName,
     /// `None` for a client without an account.
-    creator: Option<Arc<str>>,
+    pub(super) creator: Option<Arc<str>>,
+    /// Wall-clock time, but later than that of its known namesakes.
+    pub(super) created_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -66,7 +68,9 @@ impl Broker<'_> {
     ) -> Result<Vec<DirectoryEvent>, Error> {
         let Watch::Queues { patterns, browses } = what else {
             self.links.directory.of_temporaries.insert(connection, user.clone());
-            let visible = self.links.directory.temporaries.values().filter(|about| self.may_see(user, about));
+            let elsewhere = self.links.temporaries.index.except(self.cx.storage.broker_id());
+            let visible =
+                self.links.directory.temporaries.values().chain(elsewhere).filter(|about| self.may_see(user, about));
             return Ok(visible.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true }).collect());
         };
         let right = if browses { Right::Browse } else { Right::Receive };
@@ -87,7 +91,11 @@ impl Broker<'_> {
 
     /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
     pub(crate) fn own_temporary(&self, consumer: LinkRef, name: &QueueName) -> Option<&TemporaryInfo> {
-        let temporary = self.links.directory.temporaries.get(&self.topology.temporary(name)?)?;
+        let temporary = self.addresses().locate_temporary(name)?;
+        // During a partition, two users can choose the same name. Only the full name then leads to the right one.
+        if self.links.temporaries.index.namesakes(name).any(|other| other.creator != temporary.creator) {
+            return None;
+        }
         let user = || self.links.grants.get(&consumer)?.user.user();
         (self.cx.access.is_open() || temporary.creator.as_ref() == user()).then_some(temporary)
     }
@@ -100,7 +108,11 @@ impl Broker<'_> {
         let name = self.topology.directory().by_id(id)?.name.clone();
         let alias = alias.unwrap_or_else(|| name.as_str().into());
         let creator = self.topology.creator(id).cloned();
-        let info = TemporaryInfo { is_topic: id.kind() == QueueKind::Topic, alias, name, creator };
+        let earlier = self.links.temporaries.index.namesakes(&name).map(|other| other.created_ms.saturating_add(1));
+        let created_ms = earlier.fold(self.cx.wall_ms(), u64::max);
+        let info = TemporaryInfo { is_topic: id.kind() == QueueKind::Topic, alias, name, creator, created_ms };
+        self.links.temporaries.index.insert(info.clone());
+        TemporaryService(self).on_changed(&info.name);
         self.links.directory.temporaries.insert(id, info.clone());
         Some(DirectoryEvent::Temporary { about: info, exists: true })
     }
@@ -108,7 +120,12 @@ impl Broker<'_> {
     pub(super) fn on_queue_deleted(&mut self, id: QueueId) -> Option<DirectoryEvent> {
         let info = self.links.directory.temporaries.remove(&id)?;
         // A client that has reconnected may have created it again already.
-        let exists = self.topology.temporary(&info.name).is_some();
+        if self.topology.temporary(&info.name).is_some() {
+            return None;
+        }
+        self.links.temporaries.index.remove(&info.name);
+        TemporaryService(self).on_changed(&info.name);
+        let exists = self.links.temporaries.index.namesakes(&info.name).any(|other| other.creator == info.creator);
         (!exists).then_some(DirectoryEvent::Temporary { about: info, exists })
     }
 

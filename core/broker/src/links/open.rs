@@ -2,13 +2,13 @@
 //!
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
 
-use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TopicSpec};
+use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec, browsing};
 use crate::error::Error;
 use crate::mail::{
     Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole, Numbering, OpenStep,
     Principal, REGISTRY, Request, Subscription,
 };
-use crate::topology::{Route, Waiter, check_new_name, check_not_service};
+use crate::topology::{Route, check_new_name, check_not_service};
 use packhorse_access::Right;
 use packhorse_model::{Address, Outcome, Pattern, ProducerId, Temporary};
 use packhorse_queue::ConsumerOptions;
@@ -74,15 +74,9 @@ pub(super) struct Opening {
 }
 
 impl Addresses<'_> {
-    /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
     pub(super) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
         let address = self.topology.link_address(text, bare_is_topic)?;
-        let name = address.name();
-        Ok(match Temporary::parse(name.as_str()) {
-            Some(parts) if parts.is_topic && parts.home == self.cx.storage.broker_id() => Address::Topic(name.clone()),
-            Some(_) => Address::Queue(name.clone()),
-            None => address,
-        })
+        Ok(self.temporary_address(address.name()).unwrap_or(address))
     }
 
     /// Checks that `user` may create the missing destination by using it.
@@ -90,7 +84,7 @@ impl Addresses<'_> {
         let name = address.name();
         check_new_name(name)?;
         match Temporary::parse(name.as_str()) {
-            Some(parts) if parts.home == self.cx.storage.broker_id() => Err(Error::temporary_missing(name)),
+            Some(_) if self.has_temporary_ended(name) => Err(Error::temporary_missing(name)),
             None if !self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
                 let kind = address.kind();
                 let text = format!("there is no {kind} \"{name}\", and {kind}s are not created on first use here");
@@ -114,6 +108,7 @@ impl Broker<'_> {
 
     pub(super) fn release_name(&mut self, link: LinkRef) {
         self.links.grants.remove(&link);
+        self.links.browsers.close(self.cx, link);
         self.delete_temporary(link);
         self.cx.outbox.post(Body::Frontend(FrontendMail::Release(link)));
     }
@@ -154,7 +149,7 @@ impl Broker<'_> {
         Ok(())
     }
 
-    fn claim_name(&mut self, link: LinkRef) {
+    pub(super) fn claim_name(&mut self, link: LinkRef) {
         if let Some(Opening { name, peer, .. }) = self.links.opening.get(&link) {
             self.cx.outbox.post(Body::Frontend(FrontendMail::Claim { name: name.clone(), link, peer: peer.clone() }));
         }
@@ -164,7 +159,7 @@ impl Broker<'_> {
         let ended = |error| Some(Event::Link(link, Answer::Ended(error)));
         match step {
             OpenStep::TemporaryCreated => {
-                self.claim_name(link);
+                self.announce_temporary(link);
                 None
             }
             OpenStep::Resolve => self.resolve(link).err().and_then(ended),
@@ -182,7 +177,9 @@ impl Broker<'_> {
             }
             OpenStep::Subscribed { queue, consumer } => {
                 let Some(Opening { spec: LinkSpec::Consumer(spec), .. }) = self.links.opening.remove(&link) else {
-                    self.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Clean });
+                    if !self.links.cursors.on_subscribed(self.cx, self.queues, link, consumer) {
+                        self.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Clean });
+                    }
                     return None;
                 };
                 Some(Event::ConsumerOpened(Box::new(Consumer::new(link, queue, consumer, spec))))
@@ -192,8 +189,14 @@ impl Broker<'_> {
 
     fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
         let Some(Opening { user, address, spec, .. }) = self.links.opening.get(&link) else { return Ok(()) };
+        // The node of a temporary destination may have become known meanwhile. A consumer stays with its own.
+        let to_locate = address.as_ref().filter(|_| spec.right() == Right::Send);
+        let located = to_locate.and_then(|address| self.addresses().temporary_address(address.name()));
         // The link that this one took over has closed by now, and no longer counts against the user's limit.
         self.admit_link(link, user.clone(), spec.right(), address.as_ref().map(Address::name).cloned())?;
+        if located.is_some() {
+            self.links.opening.entry(link).and_modify(|opening| opening.address = located);
+        }
         let Opening { user, address: Some(address), spec, .. } = &self.links.opening[&link] else {
             self.cx.outbox.post(OpenStep::ProducerRegistered { queue: Route::NONE.queue, floor: None }.of(link));
             return Ok(());
@@ -206,7 +209,11 @@ impl Broker<'_> {
         }
         let Some(route) = self.topology.resolve(address)? else {
             self.addresses().check_auto_create(user, address)?;
-            self.topology.require_address(self.cx, user, address.clone(), Waiter::Link(link));
+            if spec.right() != Right::Send && address.name().is_temporary() {
+                return Err(Error::temporary_missing(address.name()));
+            }
+            let (user, address) = (user.clone(), address.clone());
+            TemporaryService(self).require(&user, address, link, false);
             return Ok(());
         };
         match *spec {
@@ -216,6 +223,11 @@ impl Broker<'_> {
             LinkSpec::Producer(ProducerSpec { numbering: Some(mut numbering), .. }) => {
                 numbering.producer = ProducerId(user.scope(numbering.producer.0));
                 self.request(route.queue, Request::OpenProducer { from: link, numbering });
+            }
+            LinkSpec::Consumer(ref spec)
+                if spec.subscription.browses && browsing::spans_nodes(self.cx, route.queue) =>
+            {
+                self.links.browsers.open(self.cx, link, (route.queue, address.name()), &spec.options);
             }
             LinkSpec::Consumer(ConsumerSpec { subscription, ref options, .. }) => {
                 let options = Box::new(options.clone());

@@ -3,10 +3,10 @@
 //! The credit of such a link depends on no queue. A message for a full queue waits at that queue, so others pass it.
 //! A message for a missing queue waits in the link's backlog while the queue is created.
 
-use super::{AddressOptions, Addresses, Broker};
+use super::{AddressOptions, Addresses, Broker, TemporaryService};
 use crate::error::Error;
 use crate::mail::{LinkRef, Principal, Request};
-use crate::topology::{Route, Waiter, check_not_service};
+use crate::topology::{Route, check_not_service};
 use packhorse_access::Right;
 use packhorse_model::{Address, QueueId, SortedSet};
 use std::task::Poll;
@@ -65,10 +65,13 @@ impl Broker<'_> {
             Recipient::Refused(error) => Poll::Ready(Err((**error).clone())),
             Recipient::Creating(_) => Poll::Pending,
             Recipient::Missing(address) => {
+                if let Some(located) = self.addresses().temporary_address(address.name()) {
+                    *address = located;
+                }
                 if let Some(route) = self.topology.resolve(address)? {
                     return Poll::Ready(Ok(route));
                 }
-                self.topology.require_address(self.cx, user, address.clone(), Waiter::Relay(link));
+                TemporaryService(self).require(user, address.clone(), link, true);
                 *to = Recipient::Creating(address.clone());
                 Poll::Pending
             }

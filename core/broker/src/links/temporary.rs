@@ -1,18 +1,33 @@
 //! Temporary queues and topics. Each ends with the link that created it, and only that link's connection consumes.
 
-use super::{Addresses, Broker};
+mod feeds;
+mod index;
+mod nodes;
+mod wire;
+
+pub(crate) use nodes::TemporaryService;
+
+use super::{Addresses, Broker, TemporaryInfo};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY};
+use crate::mail::{Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY, Receipt};
+use index::{Index, home_of};
+use nodes::{Asker, Question, is_joining, missing, possible_homes};
 use packhorse_access::Role;
-use packhorse_model::{ConnectionId, QueueName, ShardId, SortedMap, Temporary};
+use packhorse_model::{Address, BrokerId, ConnectionId, QueueName, ShardId, SortedMap, Temporary};
 use std::sync::Arc;
 
-/// The temporary destinations of this shard's connections.
+/// The temporary destinations of this shard's connections, and what the shard knows of all others.
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
     /// The name of each, the shard that holds it, and the name that its client chose.
     by_creator: SortedMap<LinkRef, (QueueName, ShardId, Option<Arc<str>>)>,
     owners: SortedMap<QueueName, ConnectionId>,
+    pub(super) index: Index,
+    feeds: feeds::Feeds,
+    last_question: u64,
+    questions: SortedMap<u64, Question>,
+    /// In a cluster: the latest deletion, which the barrier of the same command waits for.
+    deleted: Option<(ConnectionId, QueueName)>,
 }
 
 impl Temporaries {
@@ -22,13 +37,52 @@ impl Temporaries {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_creator.len().max(self.owners.len())
+        self.by_creator.len().max(self.owners.len()) + self.questions.len() + self.feeds.len()
     }
 }
 
-impl Addresses<'_> {
+impl<'a> Addresses<'a> {
+    /// Returns the destination that a temporary name leads to, if that is known to exist on some node.
+    pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
+        let (index, home) = (&self.temporaries.index, home_of(name)?);
+        // A home that cannot tell may have a destination of another user under this name.
+        let is_known = home == self.cx.storage.broker_id() || self.is_reachable(home) || index.get(name).is_some();
+        index.current(name).filter(|_| is_known)
+    }
+
+    fn is_reachable(&self, node: BrokerId) -> bool {
+        self.cx.members.others.get(&node).is_some_and(|member| member.path.is_some() && !member.is_legacy)
+    }
+
+    /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
+    #[inline]
+    pub(super) fn temporary_address(&self, name: &QueueName) -> Option<Address> {
+        let (mut name, mut parts) = (name, Temporary::parse(name.as_str())?);
+        if !self.cx.members.others.is_empty()
+            && !self.temporaries.owners.contains_key(name)
+            && let Some(found) = self.locate_temporary(name)
+        {
+            (name, parts) = (&found.name, Temporary::parse(found.name.as_str())?);
+        }
+        let is_topic = parts.is_topic && parts.home == self.cx.storage.broker_id();
+        Some(if is_topic { Address::Topic(name.clone()) } else { Address::Queue(name.clone()) })
+    }
+
+    /// Returns whether no other broker need be asked about a temporary name that has no queue here.
+    pub(super) fn has_temporary_ended(&self, name: &QueueName) -> bool {
+        let is_alone = !is_joining(self.cx) && possible_homes(self.cx, name).next().is_none();
+        is_alone && home_of(name) == Some(self.cx.storage.broker_id())
+            || self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
+    }
+
     /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
     pub(super) fn check_temporary_creator(&self, user: &Principal, name: &QueueName) -> Result<(), Error> {
+        if self.temporaries.index.get(name).is_some()
+            && let Some(home) = home_of(name).and_then(|home| self.cx.members.others.get(&home))
+        {
+            let text = format!("the temporary destination \"{name}\" can be deleted only on node \"{}\"", home.name);
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
         let Some(id) = self.topology.temporary(name).filter(|_| name.is_temporary()) else { return Ok(()) };
         let is_creator = self.topology.creator(id).is_some_and(|creator| Some(creator) == user.user());
         if is_creator || self.cx.access.role(user) == Some(Role::Admin) {
@@ -56,10 +110,29 @@ impl Broker<'_> {
         true
     }
 
+    /// Continues to open the link that has created a destination, once the other nodes know of that.
+    pub(super) fn announce_temporary(&mut self, link: LinkRef) {
+        match self.links.temporaries.by_creator.get(&link).filter(|_| !self.cx.members.others.is_empty()).cloned() {
+            Some((name, ..)) => TemporaryService(self).when_announced(name, Asker::Creator(link)),
+            None => self.claim_name(link),
+        }
+    }
+
+    /// Answers when the other nodes know what the connection has just deleted. Returns whether there is anything.
+    pub(super) fn await_deleted_temporaries(&mut self, receipt: Receipt) -> bool {
+        let deleted = self.links.temporaries.deleted.take_if(|(by, _)| *by == receipt.link.connection);
+        let Some((_, name)) = deleted else { return false };
+        TemporaryService(self).when_announced(name, Asker::Barrier(receipt));
+        true
+    }
+
     /// Deletes the destination that `link` has created, if there is one.
     pub(super) fn delete_temporary(&mut self, link: LinkRef) {
         if let Some((name, shard, _)) = self.links.temporaries.by_creator.remove(&link) {
             self.links.temporaries.owners.remove(&name);
+            if !self.cx.members.others.is_empty() {
+                self.links.temporaries.deleted = Some((link.connection, name.clone()));
+            }
             self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name)));
         }
     }
@@ -69,7 +142,11 @@ impl Broker<'_> {
         if !name.is_temporary() || self.links.temporaries.owners.get(name) == Some(&link.connection) {
             return Ok(());
         }
-        self.topology.temporary(name).ok_or_else(|| Error::temporary_missing(name))?;
+        let addresses = self.addresses();
+        if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
+            let doubt = possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node));
+            return Err(missing(self.cx, name, doubt.filter(|_| !addresses.has_temporary_ended(name))));
+        }
         let text = format!("only the connection that created the temporary destination \"{name}\" may consume from it");
         Err(Error::new(ErrorKind::Unauthorized, text))
     }

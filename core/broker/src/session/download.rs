@@ -3,7 +3,7 @@
 use crate::content::stream::{CHUNK_BYTES, Converter, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::Broker;
+use crate::links::{Broker, Browsing, Holder};
 use crate::mail::{Deliver, LinkRef};
 use bytes::Bytes;
 use packhorse_model::{Content, LargeId};
@@ -28,6 +28,8 @@ pub(super) enum Failure {
 pub(super) struct Download {
     link: LinkRef,
     source: Source,
+    /// The node with the file, for a browser in a cluster.
+    holder: Option<Holder>,
     /// The length of the stored content.
     length: u64,
     /// Where the next chunk starts, unless the converter decides that.
@@ -42,6 +44,7 @@ impl Download {
         broker: &mut Broker<'_>,
         link: LinkRef,
         message: &Deliver,
+        holder: Option<Holder>,
         target: Option<Target>,
         browses: bool,
     ) -> Download {
@@ -56,7 +59,7 @@ impl Download {
             Content::Large { id, .. } => Source::File(id),
         };
         let converter = target.map(|target| Converter::new(&message.head, length, target));
-        Download { link, source, length, offset: 0, converter, is_reading: false }
+        Download { link, source, holder, length, offset: 0, converter, is_reading: false }
     }
 
     /// Returns whether more chunks follow.
@@ -80,7 +83,10 @@ impl Download {
         match &self.source {
             Source::Memory(content) => broker.defer_chunk(self.link, content.slice(start as usize..end as usize)),
             _ if start == end => broker.defer_chunk(self.link, Bytes::new()),
-            Source::File(file) | Source::Preloading(file, _) => broker.load_chunk(self.link, *file, start..end),
+            Source::File(file) | Source::Preloading(file, _) => match self.holder {
+                Some(holder) => Browsing(broker).load_chunk(self.link, holder, *file, start..end),
+                None => broker.load_chunk(self.link, *file, start..end),
+            },
         }
     }
 

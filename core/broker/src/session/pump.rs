@@ -8,7 +8,7 @@ use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, Control, DeliveryId, Settlement, TxnWork, Window};
+use crate::links::{Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, Window};
 use crate::mail::{Answer, CloseReason, Deliver, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, TxnId};
@@ -23,6 +23,8 @@ pub(crate) struct Delivery {
     pub(crate) txn: Option<(TxnId, TxnHandle)>,
     pub(crate) queue: QueueId,
     pub(crate) message: Deliver,
+    /// Only for a browser in a cluster.
+    pub(crate) holder: Option<Holder>,
 }
 
 /// What an encoder makes a message from.
@@ -223,7 +225,14 @@ impl Pump {
             is_converted = !is_whole;
         }
         let (id, txn) = self.consumer.register_delivery(txns, &message);
-        let mut delivery = Delivery { id, txn, queue: self.consumer.state().queue, message };
+        let mut delivery = Delivery { id, txn, queue: self.consumer.state().queue, message, holder: None };
+        if let Some(holder) = self.consumer.holder_of(broker, delivery.message.key) {
+            (delivery.queue, delivery.holder) = (holder.queue, Some(holder));
+            // The other encoders derive an id from the head, so they take it unchanged and use the holder's clock.
+            if target == Target::Amqp10 {
+                delivery.message.head = holder.localize(delivery.message.head, broker.env().broker_ms);
+            }
+        }
         let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
             return self.announce(broker, txns, delivery, is_converted || target != Target::Amqp10, sink);
         };
@@ -266,7 +275,8 @@ impl Pump {
             return self.refuse(broker, &delivery, why);
         }
         let (target, state) = (is_converted.then(|| sink.target()), self.consumer.state());
-        let download = Download::new(broker, state.link, &delivery.message, target, state.subscription.browses);
+        let download =
+            Download::new(broker, state.link, &delivery.message, delivery.holder, target, state.subscription.browses);
         self.streaming = Some(Box::new(Streaming { delivery, download, outline: None, has_begun: !is_converted }));
         self.continue_streaming(broker, txns, sink)
     }

@@ -10,7 +10,7 @@ use crate::definitions::{Definitions, Reconciler};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
-use crate::links::{Broker, Event, Links, OTHER_NODES};
+use crate::links::{Broker, Browsing, CURSORS, Event, Links, OTHER_NODES, TemporaryService};
 use crate::mail::{Body, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
@@ -103,14 +103,14 @@ impl Owners {
             Body::Lanes(mail) => self.lanes.on_mail(&mut Host { cx, topology, queues }, mail),
             Body::Peers(mail) => self.peers.on_mail(cx, mail),
             Body::Cluster(mail) => self.cluster.on_mail(cx, *mail),
-            Body::Service(service, event) => self.serve(service, *event),
+            Body::Service(service, event) => self.serve(connections, service, *event),
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| connections.notify(broker, id, event)),
             Body::Admin(mail) => self.executor().on_mail(mail),
             Body::Frontend(mail) => self.names.on_mail(&mut self.cx.outbox, self.cx.now.mono_ms(), mail),
         }
     }
 
-    fn serve(&mut self, service: Service, event: ServiceEvent) {
+    fn serve(&mut self, connections: &mut Connections, service: Service, event: ServiceEvent) {
         match service {
             Service::Definitions => self.reconciler().on_event(event),
             Service::Users => {}
@@ -122,8 +122,9 @@ impl Owners {
                     self.lanes.review();
                 }
             }
-            Service::Browsing => {}
-            Service::Temporary => {}
+            Service::Browsing => Browsing(&mut self.broker()).on_event(event),
+            Service::Temporary => TemporaryService(&mut self.broker())
+                .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
             Service::Management => {}
         }
     }
@@ -147,6 +148,8 @@ impl Owners {
             for (link, answer) in answers.drain(..) {
                 if let Some(frontend) = connections.by_link(link) {
                     frontend.on_event(&mut broker, Event::Link(link, answer));
+                } else if link.connection == CURSORS {
+                    Browsing(&mut broker).on_answer(link, answer);
                 } else {
                     connections.store_outbox.on_event(&mut broker, Event::Link(link, answer));
                 }

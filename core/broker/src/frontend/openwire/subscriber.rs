@@ -371,11 +371,11 @@ impl Dispatcher<'_> {
         let source = content::openwire::Source {
             head: &deliver.head,
             overlay: deliver.overlay.as_deref(),
-            broker: env.id,
+            broker: delivery.holder.map_or(env.id, |holder| holder.node),
             entry: EntryKey { queue: delivery.queue, sequence: deliver.key.sequence },
             destination: member.destination(),
             strings: output.strings,
-            broker_ms: env.broker_ms,
+            broker_ms: delivery.holder.map_or(env.broker_ms, |holder| holder.broker_ms),
             wall_ms: env.wall_ms,
         };
         let content = match stored {

@@ -31,7 +31,8 @@ impl Encoder for ServerEncoder {
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
         let message_id = message.message_id().filter(|id| !is_ambiguous(id)).unwrap_or_else(|| {
             let entry = EntryKey { queue: delivery.queue, sequence: key.sequence };
-            content::generated_id(env.id, entry, head, &mut String::new()).to_string().into()
+            let node = delivery.holder.map_or(env.id, |holder| holder.node);
+            content::generated_id(node, entry, head, &mut String::new()).to_string().into()
         });
         let has_ack = terms.ack != AckMode::Auto && self.version >= Version::V1_2;
         let mut frame = self.frame(output.next_frame(), Command::Message);
@@ -50,7 +51,8 @@ impl Encoder for ServerEncoder {
             Some(target) if let Some(alias) = temporaries.alias_of(target.name) => frame.header("reply-to", alias),
             target => frame.optional("reply-to", target),
         };
-        message.put_headers(&mut frame, env.wall_ms.saturating_sub_unsigned(env.broker_ms));
+        let broker_ms = delivery.holder.map_or(env.broker_ms, |holder| holder.broker_ms);
+        message.put_headers(&mut frame, env.wall_ms.saturating_sub_unsigned(broker_ms));
         if let Stored::Whole(_) = stored {
             frame.finish(&message.body);
         } else {

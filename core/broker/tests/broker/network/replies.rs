@@ -14,7 +14,9 @@ fn chain(mesh: &mut Mesh, nodes: usize) {
 /// Returns a client of node A, its consumer, and the address.
 fn requester(mesh: &mut Mesh, kind: &str) -> (world::C, usize, String) {
     let c = mesh[A].client("requester");
-    let (_, address) = create(&mut mesh[A], c, kind);
+    let (link, _) = create(&mut mesh[A], c, kind);
+    mesh.run();
+    let address = mesh[A][c].links[link].address.clone();
     let r = mesh[A][c].receiver(&address, 10_000);
     mesh.run();
     (c, r, address)

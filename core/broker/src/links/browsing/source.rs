@@ -1,0 +1,135 @@
+//! A browser's side of the cursor on one node.
+
+use super::wire::{CursorId, Page, Request, Response, Shown};
+use crate::context::Context;
+use bytes::Bytes;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, Head, QueueId};
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+
+/// Where a browsed message is. Its generated id and the times in its head refer to that node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) node: BrokerId,
+    pub(crate) queue: QueueId,
+    /// The node's broker time now.
+    pub(crate) broker_ms: u64,
+}
+
+impl Holder {
+    /// Converts the times of a head to a clock that shows `now_ms`.
+    pub(crate) fn localize(self, head: Head, now_ms: u64) -> Head {
+        let convert = |ms: u64| ms.saturating_add(now_ms).saturating_sub(self.broker_ms);
+        let mut local = Head { arrived_ms: convert(head.arrived_ms), ..head };
+        if let Some(at_ms) = head.expires_ms() {
+            local.expire_at(convert(at_ms));
+        }
+        local
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) node: BrokerId,
+    pub(super) messages: VecDeque<Shown>,
+    /// The node has answered at least once.
+    pub(super) has_answered: bool,
+    pub(super) has_cursor: bool,
+    /// The node had nothing beyond `messages`.
+    pub(super) is_at_end: bool,
+    /// It may have more by now.
+    pub(super) has_news: bool,
+    pub(super) is_asked: bool,
+    /// The part of a file that the link waits for.
+    pub(super) chunk: Option<Request>,
+    /// Since when the browser has needed the node and could not reach it.
+    pub(super) missed_ms: Option<u64>,
+    pub(super) retry_at_ms: u64,
+    /// How much of the stream has arrived, and its incomplete last message.
+    offset: u64,
+    partial: Vec<u8>,
+    queue: QueueId,
+    /// The node's broker time at the latest page, and the monotonic time here.
+    clock_ms: (u64, u64),
+    /// Turns the node's broker time into wall-clock time.
+    wall_offset_ms: i128,
+}
+
+impl Source {
+    pub(super) fn new(node: BrokerId) -> Source {
+        Source {
+            node,
+            messages: VecDeque::new(),
+            has_answered: false,
+            has_cursor: false,
+            is_at_end: false,
+            has_news: false,
+            is_asked: false,
+            chunk: None,
+            missed_ms: None,
+            retry_at_ms: 0,
+            offset: 0,
+            partial: Vec::new(),
+            queue: QueueId(0),
+            clock_ms: (0, 0),
+            wall_offset_ms: 0,
+        }
+    }
+
+    pub(super) fn holder(&self, cx: &Context) -> Holder {
+        let broker_ms = self.clock_ms.0.saturating_add(cx.now.mono_ms() - self.clock_ms.1);
+        Holder { node: self.node, queue: self.queue, broker_ms }
+    }
+
+    /// Returns whether the node's next message is unknown, so that no other can be shown.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.messages.is_empty() && !self.is_at_end
+    }
+
+    /// Returns the position of the next message among those of all nodes.
+    pub(super) fn rank(&self) -> Option<(Reverse<u8>, i128)> {
+        self.messages.front().map(|next| (Reverse(next.level), i128::from(next.head.arrived_ms) + self.wall_offset_ms))
+    }
+
+    pub(super) fn next_request(&self, cursor: CursorId, selector: Option<&str>) -> Request {
+        match &self.chunk {
+            Some(chunk) => chunk.clone(),
+            None if self.has_cursor => Request::Read { cursor, offset: self.offset },
+            None => Request::Open { cursor, selector: selector.map(Into::into) },
+        }
+    }
+
+    /// Returns the chunk, if the response has one. Fails with the reason if the browser cannot continue.
+    pub(super) fn on_response(&mut self, cx: &Context, payload: &[u8]) -> Result<Option<Option<Bytes>>, String> {
+        (self.has_answered, self.missed_ms) = (true, None);
+        match Response::decode(payload).map_err(|why| why.to_string())? {
+            Response::Done => self.has_cursor = true,
+            Response::Page(page) => self.on_page(cx, &page)?,
+            Response::Chunk(bytes) => return Ok(self.chunk.take().map(|_| bytes)),
+            Response::NoQueue => {
+                (self.has_cursor, self.is_at_end, self.offset, self.partial) = (false, true, 0, vec![])
+            }
+            Response::NoCursor if self.offset == 0 => self.has_cursor = false,
+            Response::NoCursor => return Err("it has restarted or lost the browser's position".into()),
+            Response::Refused(reason) => return Err(reason),
+        }
+        Ok(None)
+    }
+
+    fn on_page(&mut self, cx: &Context, page: &Page) -> Result<(), String> {
+        (self.queue, self.is_at_end, self.clock_ms) = (page.queue, page.is_last, (page.broker_ms, cx.now.mono_ms()));
+        self.wall_offset_ms = i128::from(page.wall_ms) - i128::from(page.broker_ms);
+        self.offset += page.stream.len() as u64;
+        self.partial.extend_from_slice(&page.stream);
+        let mut used = 0;
+        while let Ok(encoded) = <&[u8]>::decode(&self.partial[used..]) {
+            self.messages.push_back(Shown::decode(encoded).map_err(|why| why.to_string())?);
+            used += size_of::<u32>() + encoded.len();
+        }
+        if used > 0 {
+            self.partial = self.partial.split_off(used);
+        }
+        Ok(())
+    }
+}
