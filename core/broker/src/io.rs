@@ -2,8 +2,8 @@
 
 mod forward;
 
-pub(crate) use forward::encode_answer;
 pub use forward::{BranchScan, Forward, ForwardedRequest, TxnOwner};
+pub(crate) use forward::{decode_answer, encode_answer, merge_page};
 
 use crate::command::{Command, Reply};
 use crate::mail::{Body, ClusterMail, LinksMail};

@@ -7,6 +7,7 @@ mod access;
 mod ack_modes;
 mod browsing;
 mod client_ids;
+mod cluster_xa;
 mod consumer;
 mod credit;
 mod destinations;
@@ -30,13 +31,14 @@ mod transact;
 mod txn_access;
 mod txn_work;
 
+pub(crate) use crate::mail::XaMode;
 pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
 pub(crate) use browsing::{Browsing, CURSORS, Holder};
+pub(crate) use cluster_xa::{CALLING_NODES, ClusterXa};
 pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
 pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
-pub(crate) use implicit_xa::XaMode;
 pub(crate) use node::{FoundNode, NodeQuery};
 pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
@@ -67,7 +69,6 @@ use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet};
-use std::sync::Arc;
 use temporary::Temporaries;
 
 /// Something that the broker tells a front end.
@@ -110,7 +111,8 @@ pub(crate) struct Links {
     client_sessions: SortedSet<(ClientSession, ConnectionId)>,
     ordered_sessions: ack_modes::OrderedSessions,
     /// Registry only.
-    client_ids: SortedMap<Arc<str>, client_ids::Rivals>,
+    client_ids: client_ids::ClientIds,
+    searches: cluster_xa::Searches,
     temporaries: Temporaries,
     browsers: browsing::Browsers,
     cursors: browsing::Cursors,
@@ -154,7 +156,7 @@ impl Links {
         self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 12] {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 13] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -164,6 +166,7 @@ impl Links {
             ("orphaned producers", self.orphans.len()),
             ("directory watches", self.directory.len()),
             ("large frames", self.whole_reads.len()),
+            ("XA requests across nodes", self.searches.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
             ("cluster browsers", self.browsers.len() + self.cursors.len()),
@@ -308,7 +311,9 @@ impl<'a> Broker<'a> {
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
-            LinksMail::ClientIds(client_id, mail) => self.links.on_client_id_mail(&mut self.cx.outbox, client_id, mail),
+            LinksMail::ClientIds(client_id, mail) => self.links.client_ids.on_mail(self.cx, client_id, mail),
+            LinksMail::NodeSilent(node) => self.links.client_ids.on_node_silent(node),
+            LinksMail::Xa(mail) => ClusterXa::of(self).on_mail(*mail),
             LinksMail::ClientId { connection, event } => deliver(self, connection, Event::ClientId(event)),
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),

@@ -10,6 +10,7 @@ mod network;
 mod queue;
 mod targets;
 mod topics;
+mod xa;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use cluster::{
@@ -31,6 +32,7 @@ pub(crate) use queue::{
 };
 pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, TopicsMail, stable_hash};
+pub(crate) use xa::{XaMail, XaMode, XaQuery, XaRequest};
 
 use crate::command::{Command, Reply};
 use crate::error::Error;
@@ -231,6 +233,10 @@ pub(crate) enum LinksMail {
     },
     /// To the registry.
     ClientIds(Arc<str>, ClientIdMail),
+    /// To the registry.
+    Xa(Box<XaMail>),
+    /// On the registry: the connection to this node has timed out, so the node may still be running.
+    NodeSilent(packhorse_model::BrokerId),
     ClientId {
         connection: ConnectionId,
         event: ClientIdEvent,

@@ -16,7 +16,9 @@ mod reports;
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, PeerEvent, PeersMail, SessionRef, hex};
+use crate::mail::{
+    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail, SessionRef, hex,
+};
 use crate::options::HostPort;
 use bridges::Bridges;
 use connection::{Connection, Stage};
@@ -202,7 +204,10 @@ impl Peers {
 
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
-        if connection.as_ref().is_some_and(|connection| connection.opened.member.is_some()) {
+        if let Some(node) = connection.as_ref().and_then(|connection| connection.opened.member) {
+            if why.text.starts_with(Stall::SILENCE) {
+                cx.outbox.post(Body::Links(LinksMail::NodeSilent(node)));
+            }
             self.report_connecting(cx);
             cx.outbox.post(ClusterMail::Down(session).into());
             self.announce_members(cx);

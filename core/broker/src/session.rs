@@ -90,6 +90,8 @@ pub(crate) enum Notice {
     ClientIdGranted,
     /// The id of the latest claim is still in use after the grace period.
     ClientIdInUse,
+    /// An unreachable node may have a holder of the client id. The connection must close, and its client may retry.
+    ClientIdUnavailable(Error),
     /// A newer connection has taken over an id, and this one must close.
     Evicted,
     /// The heartbeat interval has passed, or a rival for an id needs to know whether the socket still works.

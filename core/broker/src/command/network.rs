@@ -150,6 +150,9 @@ pub struct Stall {
 }
 
 impl Stall {
+    /// How the text begins when a connection has timed out.
+    pub(crate) const SILENCE: &str = "the peer has been silent";
+
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the network.
     pub(crate) const REFUSALS: [&str; 8] = [
         "login-refused",

@@ -39,6 +39,8 @@ pub enum TxnOwner {
 #[derive(Debug)]
 pub struct ForwardedRequest {
     pub(crate) to: ReplyTo,
+    /// A node that did not answer a call may have the branch unprepared, which the database does not show.
+    pub(crate) may_be_unprepared: bool,
     /// Where it goes.
     pub owner: TxnOwner,
     /// The request.
@@ -48,22 +50,13 @@ pub struct ForwardedRequest {
 impl ForwardedRequest {
     /// Returns the mail for the asking shard. `None` means that the owner or the database did not answer.
     pub fn answer(self, text: Option<&str>) -> Box<Mail> {
-        let (to, text) = (self.to, text.unwrap_or_default());
-        mail(if let TxnOwner::Broker(_) = self.owner {
-            let status = STATUSES.into_iter().find(|(name, _)| *name == text);
-            TxnAnswer::Status { to, status: status.map_or(TxStatus::NotMine, |(_, status)| status) }
-        } else if let Some(reason) = text.strip_prefix(DENIED) {
-            TxnAnswer::Denied { to, error: Error::new(ErrorKind::Unauthorized, reason.to_owned()) }
-        } else {
-            // XAER_NOTA would tell the transaction manager that the branch is finished.
-            let code = Code::ALL.into_iter().find(|code| code.name() == text).unwrap_or(Code::ResourceFailure);
-            TxnAnswer::Reply { to, reply: Reply::Code(code) }
-        })
+        mail(decode_answer(self.to, matches!(self.owner, TxnOwner::Broker(_)), text))
     }
 
     /// Returns the mail for the asking shard if no node owns the transaction.
     pub fn unowned(self) -> Box<Mail> {
-        self.answer(Some(Code::NotThere.name()))
+        let text = (!self.may_be_unprepared).then(|| Code::NotThere.name());
+        self.answer(text)
     }
 }
 
@@ -85,14 +78,34 @@ impl BranchScan {
     pub fn answer(self, xids: Option<Vec<Xid>>) -> Box<Mail> {
         let BranchScan { to, local: mut page, max, .. } = self;
         let reply = xids.map_or(Reply::Code(Code::ResourceFailure), |xids| {
-            page.xids.extend(xids);
-            sort_by(&mut page.xids, Xid::cmp);
-            page.xids.dedup();
-            page.more |= page.xids.len() > max as usize;
-            page.xids.truncate(max as usize);
+            merge_page(&mut page, xids, max);
             Reply::Xids(Box::new(page))
         });
         mail(TxnAnswer::Reply { to, reply })
+    }
+}
+
+/// Adds another node's xids to a page of at most `max`.
+pub(crate) fn merge_page(page: &mut Page, xids: Vec<Xid>, max: u32) {
+    page.xids.extend(xids);
+    sort_by(&mut page.xids, Xid::cmp);
+    page.xids.dedup();
+    page.more |= page.xids.len() > max as usize;
+    page.xids.truncate(max as usize);
+}
+
+/// Reads the answer to a status query or an XA verb. `None` means that the owner did not answer.
+pub(crate) fn decode_answer(to: ReplyTo, is_status: bool, text: Option<&str>) -> TxnAnswer {
+    let text = text.unwrap_or_default();
+    if is_status {
+        let status = STATUSES.into_iter().find(|(name, _)| *name == text);
+        TxnAnswer::Status { to, status: status.map_or(TxStatus::NotMine, |(_, status)| status) }
+    } else if let Some(reason) = text.strip_prefix(DENIED) {
+        TxnAnswer::Denied { to, error: Error::new(ErrorKind::Unauthorized, reason.to_owned()) }
+    } else {
+        // XAER_NOTA would tell the transaction manager that the branch is finished.
+        let code = Code::ALL.into_iter().find(|code| code.name() == text).unwrap_or(Code::ResourceFailure);
+        TxnAnswer::Reply { to, reply: Reply::Code(code) }
     }
 }
 

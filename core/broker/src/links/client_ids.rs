@@ -1,66 +1,74 @@
 //! Exclusive client ids. The registry knows the client id of every connection, and decides between rivals.
+//!
+//! In a cluster, the winner on this node then needs the consent of the other nodes.
+
+mod arbiter;
+mod nodes;
+mod rivals;
+mod wire;
 
 use super::{Broker, Links};
-use crate::mail::{Body, ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY};
-use crate::outbox::Outbox;
-use packhorse_model::{ConnectionId, SortedMap};
-use std::collections::VecDeque;
+use crate::context::Context;
+use crate::mail::{Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent};
+use arbiter::Arbiter;
+use packhorse_model::{BrokerId, ConnectionId, SortedMap};
+use packhorse_sasl::scram;
+use rivals::Rivals;
 use std::sync::Arc;
 
-/// The connections with one client id. An exclusive holder is the only holder.
+/// A longer id is known by its hash, which bounds the calls to other nodes.
+const MAX_KEY_BYTES: usize = 2048;
+
+type Table = SortedMap<Arc<str>, Rivals>;
+
 #[derive(Debug, Default)]
-pub(super) struct Rivals {
-    holders: SortedMap<ConnectionId, ClientIdClaim>,
-    waiting: VecDeque<ClientIdClaim>,
+pub(super) struct ClientIds {
+    table: Table,
+    arbiter: Arbiter,
 }
 
-impl Rivals {
-    fn add(&mut self, outbox: &mut Outbox, claim: ClientIdClaim) {
-        let first_holder = self.holders.values().next();
-        // The policy of a holder that has asked for one prevails.
-        let Some(policy) = first_holder.and_then(|holder| holder.exclusivity.or(claim.exclusivity)) else {
-            tell(outbox, &claim, ClientIdEvent::Granted);
-            self.holders.insert(claim.connection, claim);
-            return;
-        };
-        // Nobody may close another user's connection.
-        if policy == Exclusivity::CloseOld && self.holders.values().all(|holder| holder.user == claim.user) {
-            self.holders.values().for_each(|holder| tell(outbox, holder, ClientIdEvent::Evicted));
-        } else {
-            first_holder.into_iter().for_each(|holder| tell(outbox, holder, ClientIdEvent::Contested));
-            tell(outbox, &claim, ClientIdEvent::InUse);
-        }
-        self.waiting.push_back(claim);
+impl ClientIds {
+    pub(super) fn len(&self) -> usize {
+        self.table.len() + self.arbiter.len()
     }
 
-    fn remove(&mut self, outbox: &mut Outbox, connection: ConnectionId) {
-        if self.holders.remove(&connection).is_none() {
-            self.waiting.retain(|claim| claim.connection != connection);
-        } else if self.holders.is_empty() {
-            std::mem::take(&mut self.waiting).into_iter().for_each(|claim| self.add(outbox, claim));
+    pub(super) fn on_mail(&mut self, cx: &mut Context, id: Arc<str>, mail: ClientIdMail) {
+        let id = if id.len() > MAX_KEY_BYTES { format!("{:02x?}", scram::hmac(b"", id.as_bytes())).into() } else { id };
+        match mail {
+            ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
+            ClientIdMail::Release(connection) => {
+                let Some(waiting) = self.table.get_mut(&id).and_then(|rivals| rivals.remove(connection)) else {
+                    return;
+                };
+                self.table.remove(&id).into_iter().for_each(|rivals| self.arbiter.end(cx, &id, &rivals));
+                waiting.into_iter().for_each(|claim| self.claim(cx, &id, claim));
+            }
         }
     }
-}
 
-fn tell(outbox: &mut Outbox, to: &ClientIdClaim, event: ClientIdEvent) {
-    outbox.send(to.shard, Body::Links(LinksMail::ClientId { connection: to.connection, event }));
+    fn claim(&mut self, cx: &mut Context, id: &Arc<str>, claim: ClientIdClaim) {
+        if let Some(rivals) = self.table.get_mut(id) {
+            return rivals.add(&mut cx.outbox, claim);
+        }
+        let rivals = self.table.entry(id.clone()).or_insert(Rivals::new(claim, self.arbiter.next_stamp(cx)));
+        self.arbiter.begin(cx, id, rivals);
+    }
+
+    pub(super) fn on_node_silent(&mut self, node: BrokerId) {
+        self.arbiter.nodes.note_silence(node);
+    }
 }
 
 impl Links {
-    pub(super) fn on_client_id_mail(&mut self, outbox: &mut Outbox, client_id: Arc<str>, mail: ClientIdMail) {
-        let rivals = self.client_ids.entry(client_id.clone()).or_default();
-        match mail {
-            ClientIdMail::Claim(claim) => rivals.add(outbox, claim),
-            ClientIdMail::Release(connection) => rivals.remove(outbox, connection),
-        }
-        if rivals.holders.is_empty() {
-            self.client_ids.remove(&client_id);
+    pub(crate) fn serve_client_ids(&mut self, cx: &mut Context, event: ServiceEvent) {
+        if cx.shard() == REGISTRY {
+            self.client_ids.arbiter.on_event(cx, &mut self.client_ids.table, event);
         }
     }
 }
 
 impl Broker<'_> {
-    /// Registers a connection's client id. The connection must wait for [`ClientIdEvent::Granted`].
+    /// Registers a connection's client id. The connection must wait for `ClientIdEvent::Granted`.
     pub(crate) fn claim_client_id(
         &mut self,
         connection: ConnectionId,

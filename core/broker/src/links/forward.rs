@@ -1,4 +1,4 @@
-//! Transactions of other nodes in the same database. This node is asked first, and forwards what it does not know.
+//! Transactions of other nodes in the same database. The database is asked for what the connected nodes do not know.
 
 use super::{Branches, Broker, TxnRequest, TxnWork};
 use crate::command::{self, NetworkReply};
@@ -26,7 +26,7 @@ impl TxnWork {
         if !broker.cx.network.shares_database {
             return None;
         }
-        let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, owner, text });
+        let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, may_be_unprepared: false, owner, text });
         Some(Box::new(match request {
             TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
@@ -91,14 +91,19 @@ impl Branches<'_> {
 
 /// Takes the question's fallback, if `answer` calls for it.
 pub(super) fn take_fallback(txns: &mut TxnWork, answer: &TxnAnswer) -> Option<Box<Forward>> {
-    let (TxnAnswer::Reply { to, reply: Reply::Code(Code::NotThere) | Reply::Xids(_) }
+    let (TxnAnswer::Reply { to, reply: Reply::Code(Code::NotThere | Code::ResourceFailure) | Reply::Xids(_) }
     | TxnAnswer::Status { to, status: TxStatus::NotMine }) = answer
     else {
         return None;
     };
     let mut forward = txns.questions.get_mut(&to.question)?.fallback.take()?;
-    if let (Forward::Scan(scan), TxnAnswer::Reply { reply: Reply::Xids(page), .. }) = (&mut *forward, answer) {
-        scan.local.clone_from(page);
+    match (&mut *forward, answer) {
+        (Forward::Scan(scan), TxnAnswer::Reply { reply: Reply::Xids(page), .. }) => scan.local.clone_from(page),
+        (Forward::Scan(_), _) => return None,
+        (Forward::Request(request), TxnAnswer::Reply { reply, .. }) => {
+            request.may_be_unprepared = reply.code() != Code::NotThere
+        }
+        (Forward::Request(_), _) => {}
     }
     Some(forward)
 }

@@ -4,22 +4,11 @@
 //! more work, and the front end then discards that work.
 
 use super::{Branches, Broker, TxnWork};
-use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
+use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer, XaMode};
 use packhorse_access::Role;
 use packhorse_model::{ConnectionId, Xid};
 use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Cause, Code, Completed, Input, Reply};
-
-/// How a connection's XA requests are to be read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum XaMode {
-    #[default]
-    Explicit,
-    /// A start may mean a join or a resume.
-    Implicit,
-    /// As `Implicit`, and any request may repeat one of an earlier connection.
-    Replaying,
-}
 
 impl TxnWork {
     pub(super) fn submit_implicit(&self, broker: &mut Broker<'_>, connection: ConnectionId, input: HomeInput) {

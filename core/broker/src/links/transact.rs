@@ -1,11 +1,12 @@
 //! Beginning and ending transactions and XA branches on behalf of a connection's control links.
 
+use super::cluster_xa::{ClusterXa, spans_nodes};
 use super::forward::take_fallback;
 use super::txn_work::TransactedDelivery;
 use super::{Broker, TxnWork, XaMode};
 use crate::error::{Error, ErrorKind};
 use crate::io::{Effect, Forward, Level};
-use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
+use crate::mail::{LinkRef, TxnAnswer, TxnHandle, XaMail, XaQuery, XaRequest};
 use packhorse_access::Role;
 use packhorse_model::{ClientSession, ConnectionId, Token, TxnId, Xid};
 use packhorse_txn::state::Verb;
@@ -165,12 +166,24 @@ impl TxnWork {
                 }
                 Input::Xa { to, xid, verb, start: None }
             }
+            TxnRequest::Recover { after, max } if spans_nodes(broker.cx) => {
+                return self.search_nodes(broker, to, XaQuery::Recover { after, max: max.max(1) });
+            }
             TxnRequest::Recover { after, max } => Input::Recover { to, scan: Scan::After(after), max },
             TxnRequest::Status(token) => {
                 let token = Token { session: self.scoped(token.session), ..token };
+                if broker.cx.members.others.contains_key(&token.broker) {
+                    return self.search_nodes(broker, to, XaQuery::Status(token));
+                }
                 return broker.transactions.tell_sessions(broker.cx, SessionInput::Status { to, token });
             }
         };
+        if ends.is_none()
+            && spans_nodes(broker.cx)
+            && let Input::Xa { xid, verb, start, .. } = input
+        {
+            return self.search_nodes(broker, to, XaQuery::Branch { xid, verb, start });
+        }
         if self.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { verb: Verb::Start | Verb::Prepare, .. }) {
             return self.submit_implicit(broker, asker.link.connection, input);
         }
@@ -178,6 +191,24 @@ impl TxnWork {
             return broker.branches().submit_restricted(asker.link.connection, self.user.clone(), input);
         }
         broker.transactions.submit(broker.cx, broker.queues, input);
+    }
+
+    fn search_nodes(&self, broker: &mut Broker<'_>, to: ReplyTo, query: XaQuery) {
+        broker.transactions.prepare_request(broker.cx, broker.queues, to.control.connection);
+        let request = XaRequest { to, user: self.user.clone(), mode: self.xa_mode, query };
+        ClusterXa::of(broker).on_mail(XaMail::Request(request));
+    }
+
+    /// Cancels the starts of one control link, or of all, that may still wait for other nodes.
+    fn cancel_starts(&self, broker: &mut Broker<'_>, link: Option<LinkRef>) {
+        for (&question, Question { asker, kind, .. }) in self.questions.iter() {
+            if matches!(kind, QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_))
+                && link.is_none_or(|link| link == asker.link)
+                && broker.cx.has_catalog()
+            {
+                ClusterXa::of(broker).on_mail(XaMail::CancelStart(ReplyTo { control: asker.link.control(), question }));
+            }
+        }
     }
 
     /// Handles `Event::Transaction`. Complete the deliveries first, then send the response.
@@ -241,6 +272,7 @@ impl TxnWork {
     ///
     /// Also returns the number of requests to begin one that will now get no response.
     pub(crate) fn close_control(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> (Ended, usize) {
+        self.cancel_starts(broker, Some(link));
         broker.transactions.submit(broker.cx, broker.queues, Input::ControlLost { control: link.control() });
         let begins = |question: &Question| {
             question.asker.link == link && matches!(question.kind, QuestionKind::Begin(_) | QuestionKind::Rejoin(_))
@@ -268,6 +300,7 @@ impl TxnWork {
     /// Rolls back all unprepared work of a connection, after its links were closed.
     pub(crate) fn close_connection(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
         self.permit = None;
+        self.cancel_starts(broker, None);
         broker.links.directory.forget(connection);
         self.end_pacing(broker, connection);
         if let Some(session) = self.client_session.take() {

@@ -3,7 +3,7 @@
 use super::Branches;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
-use packhorse_access::{Access, Right, split_client};
+use packhorse_access::{Access, Right, Role, split_client};
 use packhorse_model::{ConnectionId, QueueId, Xid};
 use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 
@@ -28,12 +28,7 @@ impl Branches<'_> {
             }
             // Any XA code would tell a transaction manager with the wrong login that the branch is finished.
             Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => {
-                let text = format!(
-                    "branch {xid} does not belong to user {:?}; this needs its owner, an administrator, or the manage \
-                     permission on all its queues (`packhorse permission grant`)",
-                    user.name()
-                );
-                TxnAnswer::Denied { to: *to, error: Error::new(ErrorKind::Unauthorized, text) }
+                TxnAnswer::Denied { to: *to, error: not_owner(user, xid) }
             }
             _ => return self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input)),
         };
@@ -45,14 +40,17 @@ impl Branches<'_> {
         self.transactions.home().branch(xid, self.cx.broker_ms()).is_some_and(|branch| !self.may_decide(user, &branch))
     }
 
-    fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
+    pub(super) fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
         let chunks = std::iter::from_fn(|| {
             let chunk = self.transactions.home().branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
             after = chunk.last()?.xid.clone();
             Some(chunk)
         });
-        let mut listed =
-            chunks.flatten().filter(|branch| branch.state.listed() && self.may_decide(user, branch)).fuse();
+        let is_admin = self.cx.access.role(user) == Some(Role::Admin);
+        let mut listed = chunks
+            .flatten()
+            .filter(|branch| branch.state.listed() && (is_admin || self.may_decide(user, branch)))
+            .fuse();
         let xids = listed.by_ref().filter_map(|branch| branch.xid).take(max.max(1) as usize).collect();
         Page { xids, more: listed.next().is_some() }
     }
@@ -89,6 +87,15 @@ impl Branches<'_> {
             }
         }
     }
+}
+
+pub(super) fn not_owner(user: &Principal, xid: &Xid) -> Error {
+    let text = format!(
+        "branch {xid} does not belong to user {:?}; this needs its owner, an administrator, or the manage permission \
+         on all its queues (`packhorse permission grant`)",
+        user.name()
+    );
+    Error::new(ErrorKind::Unauthorized, text)
 }
 
 fn rights_for(part: &Part) -> impl Iterator<Item = Right> {

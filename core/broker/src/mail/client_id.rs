@@ -33,4 +33,6 @@ pub(crate) enum ClientIdEvent {
     Contested,
     /// This connection must close, because a newer one takes its id.
     Evicted,
+    /// This connection must close, because an unreachable node may have a holder of its id.
+    Unavailable,
 }

@@ -1,7 +1,7 @@
 //! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
 
-use super::{LoginStep, Notice, PeerLogin, Session};
-use crate::error::Error;
+use super::{LoginStep, Notice, PeerLogin, Session, clip};
+use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, XaMode};
 use crate::mail::{ClientIdEvent, Exclusivity};
 use packhorse_access::Verdict;
@@ -79,6 +79,13 @@ impl Admission {
             _ if self.claims.is_empty() => None,
             ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
             ClientIdEvent::Evicted => Some(Notice::Evicted),
+            ClientIdEvent::Unavailable => {
+                let text = format!(
+                    "the client id \"{}\" may be held on a cluster node that is unreachable; retry later or at another node",
+                    clip(self.claims.last()?)
+                );
+                Some(Notice::ClientIdUnavailable(Error::new(ErrorKind::NotJoined, text)))
+            }
             _ if self.wait != Wait::ClientId => None,
             ClientIdEvent::Granted => {
                 self.end_handshake();

@@ -10,7 +10,7 @@ use crate::definitions::{Definitions, Reconciler};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
-use crate::links::{Broker, Browsing, CURSORS, Event, Links, OTHER_NODES, TemporaryService};
+use crate::links::{Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES, TemporaryService};
 use crate::mail::{Body, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
@@ -115,8 +115,8 @@ impl Owners {
             Service::Definitions => self.reconciler().on_event(event),
             Service::Users => {}
             Service::Lifecycle => {}
-            Service::Transactions => {}
-            Service::ClientIds => {}
+            Service::Transactions => ClusterXa::of(&mut self.broker()).on_event(event),
+            Service::ClientIds => self.links.serve_client_ids(&mut self.cx, event),
             Service::Homes => {
                 if let ServiceEvent::MembersChanged(_) = event {
                     self.lanes.review();
@@ -157,6 +157,7 @@ impl Owners {
             self.cx.outbox.recycle_answers(answers);
             while let Some(answer) = self.cx.outbox.next_txn_answer() {
                 match answer.control().connection {
+                    CALLING_NODES => ClusterXa::of(&mut self.broker()).answer_caller(&answer),
                     OTHER_NODES => self.broker().branches().answer_forwarded(&answer),
                     connection => connections.notify(&mut self.broker(), connection, Event::Transaction(answer)),
                 }

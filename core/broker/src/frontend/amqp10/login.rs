@@ -88,6 +88,10 @@ impl Connection {
                     .with_info("invalid-field", |out| codec::put_symbol(out, "container-id"));
                 self.refuse_open(broker, &why);
             }
+            Notice::ClientIdUnavailable(error) => {
+                let why = Refused::new("amqp:connection:forced", error.text);
+                if self.pipelined.is_some() { self.refuse_open(broker, &why) } else { self.expel(broker, &why) }
+            }
             Notice::Evicted => {
                 let container = clip(&self.session.peer.client_id);
                 let text = format!("a newer connection took over the container id \"{container}\"");

@@ -96,6 +96,10 @@ impl Connection {
             }
             (Notice::ClientIdGranted, _) => self.finish_login(broker),
             (Notice::ClientIdInUse, _) => self.refuse_id_in_use(broker),
+            (Notice::ClientIdUnavailable(error), Phase::Fencing | Phase::Claiming) => {
+                self.refuse_login(broker, &error, &error)
+            }
+            (Notice::ClientIdUnavailable(error), _) => self.fail(broker, &error),
             (Notice::Evicted, _) => {
                 let text = "a newer connection of the same client has taken over";
                 self.fail(broker, &Error::new(ErrorKind::Stolen, text));

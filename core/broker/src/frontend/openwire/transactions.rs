@@ -272,6 +272,12 @@ impl Connection {
                 let state = match response {
                     TxnResponse::Begun(_, handle) => State::Active(handle),
                     TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => State::Replayed,
+                    // A client ignores the response to a replayed begin, so the end must report that the work was dropped.
+                    failure @ TxnResponse::Xa(Reply::Code(Code::ResourceFailure | Code::Protocol))
+                        if self.client.has_reconnected =>
+                    {
+                        State::Failed(Box::new(failure))
+                    }
                     failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
                     failure => return self.answer(broker, expects, format_args!("begin"), failure),
                 };

@@ -98,7 +98,9 @@ impl Connection {
                     channel.output.next_frame().extend_from_slice(HEART_BEAT);
                 }
             }
-            Notice::Revoked(error) => channel.fail_channel(broker, CloseReason::Stolen, &error.text),
+            Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
+                channel.fail_channel(broker, CloseReason::Stolen, &error.text)
+            }
             Notice::Evicted => {
                 channel.fail_channel(broker, CloseReason::Stolen, "a newer connection took over the client-id")
             }

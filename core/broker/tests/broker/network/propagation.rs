@@ -50,7 +50,10 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 let is_attached = subscribe(mesh, A);
                 assert_waits_for_b(mesh, TOPIC, |mesh| is_attached(mesh));
             } else if way == "stomp" {
-                let c = mesh[A].stomp("client-id:a");
+                let c = mesh[A].stomp_socket(true, packhorse_broker::Security::default());
+                c.write(&mut mesh[A], "CONNECT client-id:a accept-version:1.2");
+                mesh.run();
+                c.expect(&mut mesh[A], "", "CONNECTED");
                 c.write(
                     &mut mesh[A],
                     "SUBSCRIBE id:0 ack:client destination:/topic/t activemq.subscriptionName:s receipt:1",

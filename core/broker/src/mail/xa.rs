@@ -1,0 +1,39 @@
+//! Requests about transactions that may belong to another node of the cluster.
+
+use super::Principal;
+use packhorse_model::{Token, Xid};
+use packhorse_txn::state::Verb;
+use packhorse_txn::{ReplyTo, Start};
+
+/// How a connection's XA requests are to be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum XaMode {
+    #[default]
+    Explicit,
+    /// A start may mean a join or a resume.
+    Implicit,
+    /// As `Implicit`, and any request may repeat one of an earlier connection.
+    Replaying,
+}
+
+#[derive(Debug)]
+pub(crate) enum XaQuery {
+    Branch { xid: Xid, verb: Verb, start: Option<Start> },
+    Recover { after: Option<Xid>, max: u32 },
+    Status(Token),
+}
+
+#[derive(Debug)]
+pub(crate) struct XaRequest {
+    pub(crate) to: ReplyTo,
+    pub(crate) user: Principal,
+    pub(crate) mode: XaMode,
+    pub(crate) query: XaQuery,
+}
+
+#[derive(Debug)]
+pub(crate) enum XaMail {
+    Request(XaRequest),
+    /// The link that asked for this start has closed. A branch that began now would outlive it.
+    CancelStart(ReplyTo),
+}
