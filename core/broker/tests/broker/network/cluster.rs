@@ -99,9 +99,11 @@ fn a_browser_or_a_consumer_without_credit_draws_nothing() {
     clusters(|mesh| {
         mesh[A].fill("q", 0..5);
         let (browser, idle) = (mesh[B].client("browser"), mesh[C].client("idle"));
-        mesh[B][browser].browser("q", 1_000);
+        let b = mesh[B][browser].browser("q", 1_000);
         mesh[C][idle].receiver("q", 0);
         mesh.pass(5_000);
+        assert_eq!(mesh[B][browser].numbers(b), [0, 1, 2, 3, 4]);
+        mesh[B][browser].close();
         assert_eq!(mesh.depths("q"), [5, 0, 0]);
     });
 }
