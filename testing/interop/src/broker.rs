@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::cluster::{Cluster, Store};
 use packhorse_certs::Authority;
 use serde_json::Value as Json;
 use tempfile::TempDir;
@@ -19,6 +20,8 @@ use tempfile::TempDir;
 pub(crate) enum Source {
     /// The binary to start.
     Binary(PathBuf),
+    /// The binary to start three times, behind a balancer.
+    Cluster(PathBuf, Store),
     /// One that runs: AMQP, perhaps HTTP, perhaps a shell command that kills and restarts it.
     Running { amqp: SocketAddr, http: Option<SocketAddr>, restart: Option<String> },
 }
@@ -33,6 +36,9 @@ pub(crate) struct Broker {
     folder: Option<TempDir>,
     /// Variables that configure the process.
     environment: Vec<(&'static str, String)>,
+    /// For a cluster: its nodes. The last one was killed most recently.
+    nodes: Vec<Broker>,
+    cluster: Option<Cluster>,
 }
 
 /// The login after [`Broker::secure`].
@@ -40,7 +46,7 @@ pub(crate) const USER: &str = "alice";
 /// SCRAM escapes `=` and `,` in names, and some clients also do so in passwords.
 pub(crate) const PASSWORD: &str = "correct=horse,battery";
 
-const START_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const START_LIMIT: Duration = Duration::from_secs(60);
 
 impl Broker {
     /// Starts the binary on a fresh data directory, or takes the one that runs.
@@ -51,32 +57,35 @@ impl Broker {
     /// As [`Broker::start`], with variables that configure the process.
     pub(crate) fn start_with(source: &Source, environment: Vec<(&'static str, String)>) -> Result<Broker, String> {
         match source {
-            Source::Running { amqp, http, .. } => Ok(Broker {
-                source: source.clone(),
-                amqp: *amqp,
-                http: *http,
-                process: None,
-                folder: None,
-                environment: Vec::new(),
-            }),
+            Source::Running { amqp, http, .. } => Ok(Broker::at(source, *amqp, *http)),
+            Source::Cluster(binary, store) => {
+                let (cluster, nodes) = Cluster::start(binary, *store, &environment)?;
+                let mut broker = Broker::at(source, cluster.listener("amqp")?, Some(cluster.listener("http")?));
+                (broker.nodes, broker.cluster) = (nodes, Some(cluster));
+                Ok(broker)
+            }
             Source::Binary(_) => {
                 let folder = tempfile::Builder::new()
                     .prefix("packhorse-interop-")
                     .tempdir()
                     .map_err(|error| error.to_string())?;
                 let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-                let mut broker = Broker {
-                    source: source.clone(),
-                    amqp: nowhere,
-                    http: None,
-                    process: None,
-                    folder: Some(folder),
-                    environment,
-                };
+                let mut broker = Broker::at(source, nowhere, None);
+                (broker.folder, broker.environment) = (Some(folder), environment);
                 broker.launch()?;
                 Ok(broker)
             }
         }
+    }
+
+    fn at(source: &Source, amqp: SocketAddr, http: Option<SocketAddr>) -> Broker {
+        let (process, folder, environment, nodes, cluster) = Default::default();
+        Broker { source: source.clone(), amqp, http, process, folder, environment, nodes, cluster }
+    }
+
+    /// Returns the nodes of a cluster, or else the broker itself.
+    pub(crate) fn nodes(&self) -> &[Broker] {
+        if self.nodes.is_empty() { std::slice::from_ref(self) } else { &self.nodes }
     }
 
     fn launch(&mut self) -> Result<(), String> {
@@ -88,8 +97,10 @@ impl Broker {
             .append(true)
             .open(folder.path().join("log"))
             .map_err(|error| error.to_string())?;
+        let address = |key| self.environment.iter().find(|(name, _)| *name == key).map_or("127.0.0.1:0", |(_, to)| to);
         let mut process = Command::new(binary)
-            .args(["serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data"])
+            .args(["serve", "--listen", address("PACKHORSE_AMQP__LISTEN")])
+            .args(["--http", address("PACKHORSE_HTTP__LISTEN"), "--data"])
             .arg(folder.path().join("data"))
             .arg("--ready-file")
             .arg(&ready)
@@ -158,6 +169,9 @@ impl Broker {
 
     /// Returns the address that the ready file gives for a scheme.
     pub(crate) fn listener(&self, scheme: &str) -> Result<SocketAddr, String> {
+        if let Some(cluster) = &self.cluster {
+            return cluster.listener(scheme);
+        }
         let ready = self.folder.as_ref().and_then(|folder| fs::read(folder.path().join("ready.json")).ok());
         let facts: Json = ready.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         endpoint(&facts[scheme]).ok_or_else(|| format!("no {scheme} endpoint in {facts}"))
@@ -166,14 +180,14 @@ impl Broker {
     /// One more, where this one came from; an error where this one was running already.
     pub(crate) fn another(&self) -> Result<Broker, String> {
         match &self.source {
-            Source::Binary(_) => Broker::start(&self.source),
+            Source::Binary(_) | Source::Cluster(..) => Broker::start(&self.source),
             Source::Running { .. } => Err("there is one broker only".into()),
         }
     }
 
     /// What an operator does on the command line.
     pub(crate) fn operate(&self, arguments: &[&str]) -> Result<(), String> {
-        let (Source::Binary(binary), Some(http)) = (&self.source, self.http) else {
+        let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) = (&self.source, self.http) else {
             return Err("the program of the broker is not known".into());
         };
         let output = Command::new(binary)
@@ -190,14 +204,9 @@ impl Broker {
 
     /// The same running broker, without the right to stop it.
     pub(crate) fn view(&self) -> Broker {
-        Broker {
-            source: self.source.clone(),
-            amqp: self.amqp,
-            http: self.http,
-            process: None,
-            folder: None,
-            environment: Vec::new(),
-        }
+        let mut view = Broker::at(&self.source, self.amqp, self.http);
+        view.nodes = self.nodes.iter().map(Broker::view).collect();
+        view
     }
 
     /// Where clients connect to.
@@ -212,7 +221,7 @@ impl Broker {
 
     /// Whether it can be killed.
     pub(crate) fn can_restart(source: &Source) -> bool {
-        matches!(source, Source::Binary(_) | Source::Running { restart: Some(_), .. })
+        !matches!(source, Source::Running { restart: None, .. })
     }
 
     /// Kills it with SIGKILL and starts it again on the same data.
@@ -221,19 +230,25 @@ impl Broker {
         self.restart()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {
             process.kill().and_then(|()| process.wait()).map_err(|error| error.to_string())?;
         } else if let Source::Running { restart: Some(command), .. } = &self.source {
             shell(command)?;
+        } else if let Some(node) = self.nodes.first_mut() {
+            node.kill()?;
+            self.nodes.rotate_left(1);
         }
         Ok(())
     }
 
     /// Starts it again after [`Broker::kill`].
     pub(crate) fn restart(&mut self) -> Result<(), String> {
-        self.launch()
+        match self.nodes.last_mut() {
+            Some(node) => node.launch(),
+            None => self.launch(),
+        }
     }
 
     /// `GET path`: status and JSON body. `None` where there is no HTTP.
@@ -249,14 +264,34 @@ impl Broker {
         Ok(Some((response.status().as_u16(), serde_json::from_slice(&body).unwrap_or(Json::Null))))
     }
 
+    /// As [`Broker::get`] for a queue, with the counters of a cluster's nodes added up.
+    pub(crate) fn queue(&self, name: &str) -> Result<Option<(u16, Json)>, String> {
+        let mut total: Option<(u16, Json)> = None;
+        for node in self.nodes() {
+            match (node.get(&format!("/api/v1/queues/{name}"))?, &mut total) {
+                (Some((200, Json::Object(part))), Some((200, sum))) => {
+                    for (key, count) in part.iter().filter_map(|(key, value)| Some((key, value.as_u64()?))) {
+                        sum[key] = sum[key].as_u64().unwrap_or(0).saturating_add(count).into();
+                    }
+                }
+                (Some((404, _)), Some(_)) => {}
+                (other @ Some((200 | 404, _)), _) => total = other,
+                (other, _) => return Ok(other),
+            }
+        }
+        Ok(total)
+    }
+
     /// The last lines of the broker's log, for a failure's report.
     pub(crate) fn log_tail(&self) -> String {
-        self.folder.as_ref().map_or(String::new(), |folder| tail(&folder.path().join("log")))
+        let folders = self.nodes().iter().filter_map(|node| node.folder.as_ref());
+        Vec::from_iter(folders.map(|folder| tail(&folder.path().join("log")))).join("\n\n")
     }
 
     /// Whether the process still runs; always true for one we did not start.
     pub(crate) fn is_alive(&mut self) -> bool {
-        self.process.as_mut().is_none_or(|process| matches!(process.try_wait(), Ok(None)))
+        self.nodes.iter_mut().all(Broker::is_alive)
+            && self.process.as_mut().is_none_or(|process| matches!(process.try_wait(), Ok(None)))
     }
 }
 

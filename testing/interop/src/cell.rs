@@ -202,9 +202,11 @@ impl Cell<'_> {
         let end = Instant::now() + Duration::from_millis(PATIENCE_MS);
         let mut pause = Duration::from_millis(2);
         loop {
-            let Some((status, facts)) = self.broker.get(&format!("/api/v1/queues/{queue}"))? else { return Ok(()) };
+            let Some((status, facts)) = self.broker.queue(queue)? else { return Ok(()) };
             let differing: Vec<String> = wanted
                 .iter()
+                // A message that moves is enqueued on each node, and a browser is a consumer on each.
+                .filter(|(name, _)| self.broker.nodes().len() == 1 || !["enqueued_total", "consumers"].contains(name))
                 .filter(|(name, value)| facts[*name].as_u64() != Some(*value))
                 .map(|(name, value)| format!("{name} is {}, wanted {value}", facts[*name]))
                 .collect();
@@ -222,7 +224,7 @@ impl Cell<'_> {
 
     /// The depth of a queue; 0 of one that is not there.
     pub(crate) fn depth_of(&self, queue: &str) -> Check<u64> {
-        match self.broker.get(&format!("/api/v1/queues/{queue}"))? {
+        match self.broker.queue(queue)? {
             Some((200, facts)) => facts["depth"].as_u64().ok_or_else(|| format!("no depth in {facts}")),
             Some((404, _)) => Ok(0),
             other => Err(format!("queue {queue}: {other:?}")),
@@ -256,7 +258,7 @@ impl Cell<'_> {
     }
 
     fn whereabouts(&self) -> String {
-        match self.broker.get(&format!("/api/v1/queues/{}", self.queue)) {
+        match self.broker.queue(&self.queue) {
             Ok(Some((200, facts))) => {
                 let names =
                     ["ready", "acquired", "depth", "credit", "consumers", "enqueued_total", "acknowledged_total"];

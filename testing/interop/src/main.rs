@@ -2,10 +2,12 @@
 //! runs every cell, prints the table. It judges by what clients saw, by bytes on the wire, and by the broker's counters;
 //! the matrix uses none of the broker's own code.
 
+mod balancer;
 mod broker;
 mod capture;
 mod cell;
 mod client;
+mod cluster;
 mod install;
 mod matrix;
 mod openwire;
@@ -49,6 +51,9 @@ struct Arguments {
     /// A shell command that kills that broker with SIGKILL, starts it again and waits until it is ready.
     #[arg(long, value_name = "COMMAND", requires = "amqp")]
     restart: Option<String>,
+    /// Runs three nodes with this store behind a round-robin balancer, in place of each broker.
+    #[arg(long, value_name = "STORE", conflicts_with = "amqp")]
+    cluster: Option<cluster::Store>,
     /// Writes which clients were run, as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -205,7 +210,10 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
         None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("packhorse"),
     };
     if binary.is_file() {
-        Ok(Source::Binary(binary))
+        Ok(match arguments.cluster {
+            Some(store) => Source::Cluster(binary, store),
+            None => Source::Binary(binary),
+        })
     } else {
         Err(format!(
             "there is no broker at {}: build it with `cargo build -p packhorse`, or name one with --broker",

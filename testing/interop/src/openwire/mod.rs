@@ -6,6 +6,7 @@ mod transit;
 
 use crate::broker::{Broker, Source, pause};
 use crate::client::Recipe;
+use crate::cluster::Store;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::Path;
@@ -34,6 +35,7 @@ pub(crate) const CHECKS: &[Check] = &[
     ("conversions", Size::Sample, |rig| rig.on_fresh_broker(&["conversions"]).map(Some)),
     ("transit-journal", Size::Sample, transit::from_journal),
     ("spring-starter", Size::Sample, |rig| rig.on_fresh_broker(&["spring"]).map(Some)),
+    ("balanced", Size::Sample, balanced),
     ("transit-postgres", Size::Full, transit::from_postgres),
     ("failover-cuts", Size::Full, |rig| rig.on_fresh_broker(&["cuts"]).map(Some)),
     ("classic-tests", Size::Full, classic_tests),
@@ -68,9 +70,21 @@ impl Rig<'_> {
     }
 
     fn broker(&self, settings: &[(&'static str, String)]) -> Result<Broker> {
+        match self.source {
+            Source::Cluster(..) => Ok(Broker::start_with(&self.source, settings.to_vec())?),
+            _ => self.single_broker(settings),
+        }
+    }
+
+    /// For the checks of what one broker stores, which a cluster cannot stand in for.
+    fn single_broker(&self, settings: &[(&'static str, String)]) -> Result<Broker> {
+        let source = match &self.source {
+            Source::Cluster(binary, _) => Source::Binary(binary.clone()),
+            source => source.clone(),
+        };
         let listeners =
             ["PACKHORSE_OPENWIRE__LISTEN", "PACKHORSE_STOMP__LISTEN"].map(|name| (name, "127.0.0.1:0".into()));
-        Ok(Broker::start_with(&self.source, [&listeners, settings].concat())?)
+        Ok(Broker::start_with(&source, [&listeners, settings].concat())?)
     }
 
     /// Runs `Checks.java` against a broker, and returns its output.
@@ -85,6 +99,15 @@ impl Rig<'_> {
     fn on_fresh_broker(&self, arguments: &[&str]) -> Result<String> {
         self.java(&self.broker(&[])?, arguments)
     }
+}
+
+/// Each connection of this check reaches the next of three nodes.
+fn balanced(rig: &Rig<'_>) -> Outcome {
+    let source = match &rig.source {
+        Source::Binary(binary) => Source::Cluster(binary.clone(), Store::Journal),
+        source => source.clone(),
+    };
+    rig.java(&Broker::start(&source)?, &["balanced"]).map(Some)
 }
 
 /// These tests wait for as little as a second, so they need a machine that is not overloaded.
@@ -105,7 +128,7 @@ fn classic_tests(rig: &Rig<'_>) -> Outcome {
 }
 
 fn classic_drain(rig: &Rig<'_>) -> Outcome {
-    let broker = rig.broker(&[])?;
+    let broker = rig.single_broker(&[])?;
     broker.operate(&["queue", "create", "full", "--max-messages", "10"])?;
     rig.java(&broker, &["drain", "classic-data"]).map(Some)
 }

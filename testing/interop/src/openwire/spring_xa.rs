@@ -20,14 +20,15 @@ pub(super) fn survives_kills(rig: &Rig<'_>) -> Outcome {
     let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
     let mut example = install::xa_example(rig.cache)?;
     example.arguments.extend([
-        format!("--spring.activemq.broker-url=tcp://{}?{options}", port.address()),
+        format!("--spring.activemq.broker-url=tcp://{}?{options}", broker.listener("openwire")?),
         format!("--spring.datasource.url=jdbc:postgresql://127.0.0.1:{}/packhorse", database.port()),
         "--spring.datasource.username=packhorse".into(),
         format!("--spring.datasource.password={PASSWORD}"),
         format!("--narayana.log-dir={}", log.path().display()),
     ]);
     let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills)?;
-    let shipments = export(&broker, "shipments")?.into_iter().map(|message| message["body"].as_str().map(String::from));
+    let exports = broker.nodes().iter().map(|node| export(node, "shipments")).collect::<Result<Vec<_>>>()?;
+    let shipments = exports.iter().flatten().map(|message| message["body"].as_str().map(String::from));
     check_each_once("rows", database.query("SELECT item FROM orders"), orders)?;
     check_each_once("shipments", shipments.map(Option::unwrap_or_default).collect(), orders)?;
     Ok(Some(format!(
@@ -64,16 +65,18 @@ fn work(example: &Recipe, broker: &mut Broker, database: &Postgres, kills: u32) 
     }
     until("the last order and for recovery", || {
         application.check_alive()?;
-        let (_, queue) = broker.get("/api/v1/queues/orders")?.unwrap_or_default();
+        let (_, queue) = broker.queue("orders")?.unwrap_or_default();
         Ok(queue["depth"] == 0 && !has_prepared(broker)? && count("pg_prepared_xacts")? == 0)
     })?;
     Ok((orders, in_doubt))
 }
 
 fn has_prepared(broker: &Broker) -> Result<bool> {
-    let (_, page) = broker.get("/api/v1/transactions")?.unwrap_or_default();
-    let branches = page["transactions"].as_array().ok_or_else(|| format!("unexpected transactions {page}"))?;
-    Ok(branches.iter().any(|branch| branch["state"] == "prepared"))
+    broker.nodes().iter().try_fold(false, |found, node| {
+        let (_, page) = node.get("/api/v1/transactions")?.unwrap_or_default();
+        let branches = page["transactions"].as_array().ok_or_else(|| format!("unexpected transactions {page}"))?;
+        Ok(found || branches.iter().any(|branch| branch["state"] == "prepared"))
+    })
 }
 
 fn check_each_once(what: &str, items: Vec<String>, orders: usize) -> Result<()> {

@@ -9,12 +9,12 @@ use serde_json::Value as Json;
 const TEXT: (usize, &str) = (3, "saddle é€🐴");
 
 pub(super) fn from_journal(rig: &Rig<'_>) -> Outcome {
-    travel(rig, rig.broker(&[])?)
+    travel(rig, rig.single_broker(&[])?)
 }
 
 pub(super) fn from_postgres(rig: &Rig<'_>) -> Outcome {
     let Some(database) = Postgres::start() else { return Ok(None) };
-    travel(rig, rig.broker(&[("PACKHORSE_STORE__URL", database.url())])?)
+    travel(rig, rig.single_broker(&[("PACKHORSE_STORE__URL", database.url())])?)
 }
 
 fn travel(rig: &Rig<'_>, mut first: Broker) -> Outcome {
@@ -37,7 +37,7 @@ fn travel(rig: &Rig<'_>, mut first: Broker) -> Outcome {
 
 /// Returns a new broker once `count` messages have moved to it.
 fn bridge(rig: &Rig<'_>, from: &Broker, protocol: &str, count: usize) -> Result<Broker> {
-    let to = rig.broker(&[("PACKHORSE_BROKER__NAME", protocol.into())])?;
+    let to = rig.single_broker(&[("PACKHORSE_BROKER__NAME", protocol.into())])?;
     let peer = format!("amqp://{}", to.amqp());
     from.operate(&["bridge", "add", protocol, "--peer", &peer, "--include", "copies", "--protocol", protocol])?;
     until("the bridge", || Ok(to.get("/api/v1/queues/copies")?.is_some_and(|(_, queue)| queue["ready"] == count)))?;

@@ -32,6 +32,7 @@ public final class Checks {
         case "send" -> Samples.send(session(openWire("")), arguments[1]);
         case "receive" -> Samples.receive(session(openWire("")), arguments[1]);
         case "spring" -> SpringStarter.run();
+        case "balanced" -> Balanced.run();
         case "cuts" -> FailoverCuts.run();
         case "drain" -> ClassicDrain.run(new File(arguments[1]));
         case "classic" -> ClassicTests.run(arguments[1]);

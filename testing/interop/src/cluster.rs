@@ -1,0 +1,84 @@
+//! Three nodes behind a round-robin balancer for each protocol.
+
+use crate::balancer::Balancer;
+use crate::broker::{Broker, START_LIMIT, Source, pause};
+use packhorse_postgres::{Postgres, ReservedPort};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const NODES: [&str; 3] = ["a", "b", "c"];
+const LISTENERS: [(&str, &str); 4] = [
+    ("amqp", "PACKHORSE_AMQP__LISTEN"),
+    ("openwire", "PACKHORSE_OPENWIRE__LISTEN"),
+    ("stomp", "PACKHORSE_STOMP__LISTEN"),
+    ("http", "PACKHORSE_HTTP__LISTEN"),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Store {
+    Journal,
+    Postgres,
+}
+
+/// What surrounds the nodes, and stays the same when one restarts.
+pub(crate) struct Cluster {
+    balancers: Vec<(&'static str, Balancer)>,
+    _ports: [[ReservedPort; LISTENERS.len()]; NODES.len()],
+    _database: Option<Postgres>,
+}
+
+impl Cluster {
+    /// Returns when all nodes are ready and connected.
+    pub(crate) fn start(
+        binary: &Path,
+        store: Store,
+        environment: &[(&'static str, String)],
+    ) -> Result<(Cluster, Vec<Broker>), String> {
+        let start_database = || Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine");
+        let database = (store == Store::Postgres).then(start_database).transpose()?;
+        let ports = NODES.map(|_| LISTENERS.map(|_| ReservedPort::any()));
+        let membership = match &database {
+            Some(database) => vec![("PACKHORSE_STORE__URL", database.url())],
+            None => vec![
+                ("PACKHORSE_CLUSTER__NAME", "interop".into()),
+                ("PACKHORSE_CLUSTER__SECRET", "a-secret-for-tests".into()),
+                ("PACKHORSE_CLUSTER__JOIN", ports[0][0].address().to_string()),
+            ],
+        };
+        let mut nodes = Vec::new();
+        for (name, ports) in NODES.into_iter().zip(&ports) {
+            let mut settings = [environment, &membership, &[("PACKHORSE_BROKER__NAME", name.into())]].concat();
+            settings.extend(LISTENERS.iter().zip(ports).map(|((_, key), port)| (*key, port.address().to_string())));
+            nodes.push(Broker::start_with(&Source::Binary(binary.into()), settings)?);
+        }
+        nodes.iter().try_for_each(await_peers)?;
+        let mut balancers = Vec::new();
+        for (index, (scheme, _)) in LISTENERS.into_iter().enumerate() {
+            let mut targets = Vec::from_iter(ports.iter().map(|ports| ports[index].address()));
+            // The first clients of two protocols must not meet on one node.
+            targets.rotate_left(index % NODES.len());
+            balancers.push((scheme, Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?));
+        }
+        Ok((Cluster { balancers, _ports: ports, _database: database }, nodes))
+    }
+
+    pub(crate) fn listener(&self, scheme: &str) -> Result<SocketAddr, String> {
+        let found = self.balancers.iter().find(|(name, _)| *name == scheme);
+        found.map(|(_, balancer)| balancer.address).ok_or_else(|| format!("unavailable: no balancer for {scheme}"))
+    }
+}
+
+fn await_peers(node: &Broker) -> Result<(), String> {
+    let deadline = Instant::now() + START_LIMIT;
+    loop {
+        let (_, status) = node.get("/api/v1/cluster")?.unwrap_or_default();
+        let connected = status["peers"].as_array().into_iter().flatten().filter(|peer| peer["state"] == "up").count();
+        if connected == NODES.len() - 1 && matches!(node.get("/readyz")?, Some((200, _))) {
+            return Ok(());
+        } else if Instant::now() > deadline {
+            return Err(format!("the cluster has not formed: {status}\n{}", node.log_tail()));
+        }
+        pause(Duration::from_millis(20));
+    }
+}
