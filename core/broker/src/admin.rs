@@ -5,6 +5,7 @@ mod branches;
 mod declare;
 mod explain;
 mod forced;
+mod management;
 mod messages;
 mod queue_commands;
 pub(crate) mod reports;
@@ -46,6 +47,7 @@ pub(crate) struct Admin {
     questions: SortedMap<u32, Question>,
     last_question: u32,
     stopping: bool,
+    pub(crate) management: management::Management,
 }
 
 impl Admin {
@@ -167,6 +169,10 @@ impl Executor<'_> {
                 definitions::resolve(self.cx, &from, name.as_deref())?;
                 self.continue_when_defined(ClusterMail::Report(id).into())
             }
+            Command::Network(NetworkCommand::Management(command)) => {
+                self.admin.management.run(self.cx, id, command);
+                Ok(None)
+            }
             Command::Network(command) => {
                 self.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Command(id, Box::new(command))));
                 Ok(None)
@@ -202,7 +208,7 @@ impl Executor<'_> {
         let here = self.cx.shard();
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
-            Command::Network(NetworkCommand::ResolveConflicts { .. }) => REGISTRY,
+            Command::Network(NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_)) => REGISTRY,
             Command::QueueDelete { name, .. } if self.cx.has_catalog() && self.find(name).is_err() => REGISTRY,
             Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
             Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => here,

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod clients;
+mod management;
 mod messages;
 mod network;
 mod settings;
@@ -15,6 +16,7 @@ pub use catalog::{CatalogConflict, CatalogReport};
 pub use clients::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
 };
+pub use management::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use messages::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates, Removal, Scan, Slice,
 };

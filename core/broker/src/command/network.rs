@@ -39,6 +39,8 @@ pub enum NetworkCommand {
     LaneList(LaneFilter),
     /// Answered by [`NetworkReply::Cluster`], also on a node that is in no cluster.
     ClusterStatus,
+    /// Answered by [`NetworkReply::Management`].
+    Management(super::ManagementCommand),
     /// Answered by [`NetworkReply::Catalog`].
     Catalog,
     /// Gives all nodes one node's version of the definitions that differ. Answered by [`NetworkReply::Catalog`].
@@ -100,6 +102,8 @@ pub enum NetworkReply {
     },
     /// The cluster as this node sees it.
     Cluster(Box<ClusterReport>),
+    /// The reply to [`NetworkCommand::Management`].
+    Management(super::ManagementReply),
     /// The catalog as this node has it.
     Catalog(Box<super::CatalogReport>),
     /// A peer is forgotten.

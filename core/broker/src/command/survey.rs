@@ -1,7 +1,7 @@
 //! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer stays small.
 
 use super::Counters;
-use packhorse_model::{QueueId, sort_by};
+use packhorse_model::{QueueId, SortedMap, sort_by};
 use packhorse_queue::{Latency, MatchingStats};
 
 /// Age from which a ready or unacknowledged message counts as waiting, in milliseconds.
@@ -189,6 +189,21 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Adds the statistics of another node's queues to those of the same names. A queue that only it has gets the id 0.
+    pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
+        for SurveyedQueue { name, figures, .. } in &mut self.queues {
+            let Some(other) = queues.remove(name) else { continue };
+            figures.add(&other);
+            figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
+            figures.full |= other.full;
+            figures.paused |= other.paused;
+            figures.dead_letters |= other.dead_letters;
+        }
+        for (name, figures) in queues {
+            self.queues.push(SurveyedQueue { id: QueueId(0), name, figures, latency: Latency::default() });
+        }
+    }
+
     /// Adds another shard's answer to the same query.
     pub fn merge(&mut self, other: Survey, query: &SurveyQuery) {
         self.matching += other.matching;

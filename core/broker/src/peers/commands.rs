@@ -54,7 +54,9 @@ impl Peers {
                 Subject::Bridge { name, new: false }
             }
             NetworkCommand::LaneList(filter) => Subject::Lanes(filter),
-            NetworkCommand::Catalog | NetworkCommand::ResolveConflicts { .. } => unreachable!("`Executor` runs it"),
+            NetworkCommand::Catalog | NetworkCommand::Management(_) | NetworkCommand::ResolveConflicts { .. } => {
+                unreachable!("`Executor` runs it")
+            }
             NetworkCommand::ClusterStatus => Subject::Cluster,
             NetworkCommand::ClusterDrain(draining) => self.drain(cx, draining)?,
         };

@@ -125,7 +125,7 @@ impl Owners {
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
                 .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
-            Service::Management => {}
+            Service::Management => self.admin.management.on_event(&mut self.cx, event),
         }
     }
 
