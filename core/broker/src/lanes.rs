@@ -5,6 +5,7 @@
 
 mod agenda;
 mod credit;
+mod fairness;
 mod forwarders;
 mod hearsay;
 mod incoming;
@@ -30,7 +31,9 @@ pub(crate) use reports::outgoing_lane_id;
 
 use crate::command::Traffic;
 use crate::context::Context;
-use crate::mail::{AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef};
+use crate::mail::{
+    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, ServiceEvent, Session, SessionRef,
+};
 use crate::queues::{QueueSet, Subscriptions};
 use crate::storage::{Due, Pressure};
 use crate::topology::Topology;
@@ -70,6 +73,7 @@ struct Shared {
     outlets: Outlets,
     agenda: Agenda,
     forwarders: Forwarders,
+    broken_links: fairness::BrokenLinks,
     /// Rises when sessions or permissions change, which makes each station renew its pairings.
     generation: u64,
     draining: bool,
@@ -248,6 +252,13 @@ impl Lanes {
         queues.iter().for_each(|queue| self.shared.agenda.push(queue.id()));
         self.shared.outlets.insert(session);
         self.review();
+    }
+
+    pub(crate) fn on_service(&mut self, host: &mut Host<'_>, event: ServiceEvent) {
+        if let ServiceEvent::MembersChanged(_) = event {
+            self.shared.broken_links.update(host.cx);
+            self.review();
+        }
     }
 
     /// Makes every station reconsider its sessions and their permissions.

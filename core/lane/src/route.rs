@@ -54,6 +54,11 @@ impl Route {
         self.transfers
     }
 
+    /// Counts the transfers so far as one, because they have served consumers.
+    pub fn forgive_transfers(&mut self) {
+        self.transfers = self.transfers.min(1);
+    }
+
     /// Returns the hops from home to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
         let visit = self.visited.iter().find(|(tag, _)| *tag == broker.into());

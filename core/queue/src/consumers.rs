@@ -6,6 +6,7 @@
 use crate::exclusions::Exclusions;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
+use crate::lanes::Guests;
 use crate::list::{List, Place};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -65,6 +66,7 @@ pub(crate) struct Consumers {
     refusing_credit: u64,
     /// How many have `refused_below`.
     with_refusals: usize,
+    pub(crate) guests: Option<Box<Guests>>,
 }
 
 impl Empty for Consumers {
@@ -77,6 +79,7 @@ impl Empty for Consumers {
         credit: 0,
         refusing_credit: 0,
         with_refusals: 0,
+        guests: None,
     };
 }
 

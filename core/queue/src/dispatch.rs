@@ -10,6 +10,7 @@ use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::NONE;
 use crate::input::{Deliver, DeliveryKey, Effect};
+use crate::lanes::{Guests, Verdict};
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::planted;
@@ -94,10 +95,23 @@ impl Dispatcher<'_, '_> {
                 self.cx.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
+            if self.cx.entries.consumers().guests.is_some() {
+                return self.offer_in_turn(index, level, place);
+            }
             return self.offer_entry(index, level, planted::swap_messages(self.cx.entries, level, sequence, place));
         }
         self.cx.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
+    }
+
+    #[cold]
+    fn offer_in_turn(&mut self, index: u32, level: u8, first: Place) -> Offer {
+        let guest = Guests::choose(self.cx.entries, "", level, &mut |_, _| Verdict::Take);
+        let offer = self.offer_entry(index, level, guest.unwrap_or(first));
+        if offer == Offer::Given {
+            Guests::on_delivered(self.cx.entries, "", guest.is_some());
+        }
+        offer
     }
 
     /// Gives a ready entry to a consumer, or asks for what must be loaded or durable first.

@@ -603,6 +603,10 @@ impl IndexedEntries {
             match slot.packed.state() {
                 _ if slot.packed.resident(oldest_resident) => {}
                 State::Available => entries.set_aside(level, place, turn, out),
+                State::Scheduled if slot.sequence == from && entries.due_ms(level, from).is_some() => {
+                    entries.end_delay(from, turn);
+                    entries.set_aside(level, place, turn, out);
+                }
                 State::Acquired | State::Moving => skip(slot.sequence),
                 _ => {}
             }

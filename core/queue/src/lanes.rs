@@ -4,6 +4,7 @@
 
 mod arrive;
 mod cursor;
+mod guests;
 mod leave;
 mod resolve;
 
@@ -11,6 +12,8 @@ pub(crate) use arrive::Arrivals;
 pub use arrive::{Arrival, Arrived};
 pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
+pub use guests::Interleaving;
+pub(crate) use guests::{Guests, Verdict};
 pub(crate) use leave::Departures;
 pub use leave::{Departed, Departure};
 pub use resolve::{Reclaim, Resolved};
@@ -70,10 +73,12 @@ impl Lanes {
                     run.keys().for_each(|number| pager.need(run.value_of(number)));
                 }
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
+                    let was_delayed = matches!(entries.find_live(run.value_of(number)), Some((.., State::Scheduled)));
                     entries.end_delay(run.value_of(number), turn);
                     let (level, place, _) =
                         entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
                     entries.transition_or_panic(level, place, Event::Leave, turn);
+                    leave::keep_delay(entries, level, place, was_delayed);
                 }
             }
         }

@@ -57,7 +57,7 @@ pub use footprint::{Empty, Lazy};
 pub use indexed::IndexedEntries;
 pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, Relocation, Turn};
 pub use inspect::EntryView;
-pub use lanes::{Arrival, Arrived, Backlog, Departed, Departure, LaneCursor, Reclaim, Resolved};
+pub use lanes::{Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved};
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork};
 pub use matching::{Contents, Inspected, MatchingStats};

@@ -623,6 +623,17 @@ impl Queue {
         departed
     }
 
+    /// As [`Queue::leave`], for entries that are not due yet. Their heads have the due time.
+    pub fn leave_delayed(
+        &mut self,
+        departure: Departure,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Departed> {
+        self.departures(turn, out).leave_delayed(departure, eligible)
+    }
+
     /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
     pub fn backlog(
         &mut self,

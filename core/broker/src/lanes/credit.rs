@@ -2,7 +2,6 @@
 
 use super::Env;
 use super::incoming::Incoming;
-use super::inlet::relays;
 use super::pairing::Pairing;
 use super::station::Station;
 use crate::queues::{POLL_WAIT_MS, capacity_for_peers};
@@ -19,6 +18,7 @@ impl Station {
         self.conclude_lanes(env);
         let unflushed: u64 = self.incoming.iter_mut().map(|lane| lane.count_unflushed(env)).sum();
         let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
+        self.interleave(env, unflushed > 0);
         (0..self.pairings.len()).for_each(|at| self.renew_selectors(env, at));
         self.grant(env, supplied, unflushed);
         for at in 0..self.pairings.len() {
@@ -85,6 +85,7 @@ impl Station {
             // Ready messages say nothing about selective demand, which the source counts per selector.
             let supplied = if pairing.selectors.is_empty() { supplied } else { unflushed };
             let demand = if is_pushed { u64::MAX } else { self.want(env, pairing).saturating_sub(supplied) };
+            let demand = demand.max(self.fair_credit(env, pairing));
             let shortages = [
                 (pressure.low_space, Shortage::Disk),
                 (capacity == 0, Shortage::Full),
@@ -131,7 +132,7 @@ impl Station {
         let is_candidate = |pairing: &&Pairing| {
             let (path, max_hops) = (&pairing.remote.demand, usize::from(upstream.session.terms.max_hops));
             let is_in_reach = (1..max_hops).contains(&path.len()) && !path.contains(&upstream.session.peer().into());
-            is_in_reach && pairing.may_send && relays(&pairing.session, &upstream.session)
+            is_in_reach && pairing.may_send && pairing.relays_to(upstream)
         };
         self.pairings.iter().filter(|_| self.activity.is_dormant || self.activity.demand.selects).filter(is_candidate)
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use packhorse_lane::wire::{Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage};
 use packhorse_lane::wire::{ToSource, Transfer, Wire};
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
-use packhorse_model::{EntryKey, LaneId, LargeId, Origin, Planted, QueueName, planted};
+use packhorse_model::{EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, planted};
 use packhorse_queue::{Arrival, Arrived, Enqueue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
@@ -149,6 +149,9 @@ impl Incoming {
         if self.route.0 != transfer.route {
             let is_home = Route::decode(transfer.route).is_ok_and(|route| route.is_home(env.broker(), env.id));
             self.route = (Bytes::copy_from_slice(transfer.route), is_home);
+        }
+        if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
+            transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
         let Some(length) = transfer.streamed else {

@@ -55,6 +55,9 @@ impl Station {
         let unfiltered = unfiltered.filter(|_| local.is_none());
         let mut demand = local.unwrap_or_default();
         demand.extend(unfiltered);
+        if self.interleaves {
+            demand.iter_mut().for_each(|(text, credit)| *credit = upstream.fair_share(env, text).max(*credit));
+        }
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
             let unfiltered = selectors.is_empty().then(|| ("", self.credit_to(downstream)));

@@ -3,6 +3,7 @@
 //! Each sends an *advert* once it has supply or demand, and whenever its state changes after that. A broker keeps
 //! nothing for a name that it has no queue for: if the queue comes into use later, its own advert starts the pairing.
 
+use super::inlet::relays;
 use super::matching::{Selectors, within_limits};
 use super::plain::PlainLinks;
 use super::reports::describe_refusal;
@@ -13,8 +14,8 @@ use crate::content;
 use crate::mail::{Principal, Session};
 use packhorse_access::Right;
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{Advert, Audience, Frame, LaneRefusal, QueueState, TopicFrame};
-use packhorse_model::{Head, QueueId, QueueKind, QueueName};
+use packhorse_lane::wire::{Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame};
+use packhorse_model::{BrokerId, Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
 /// Minimum time between adverts that only update an estimate.
@@ -50,6 +51,8 @@ pub(super) struct Pairing {
     pub(super) lookup_hops: Option<u8>,
     /// Only for a forwarder.
     pub(super) audience: Option<Audience>,
+    /// The nodes that this peer's demand reaches only through this one.
+    pub(super) cut_off: Vec<BrokerId>,
     exchange: Exchange,
 }
 
@@ -84,6 +87,7 @@ impl Pairing {
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
             audience: env.shared.forwarders.get(env.id).map(|forwarder| forwarder.audience),
+            cut_off: Vec::new(),
             exchange: Exchange::default(),
             session,
         }
@@ -110,6 +114,16 @@ impl Pairing {
     /// Returns whether messages go to the peer even without demand.
     pub(super) fn pushes(&self) -> bool {
         self.session.is_pushed(self.evacuates)
+    }
+
+    /// Returns whether the peer is a node of the cluster whose version has a catalog.
+    pub(super) fn is_node(&self) -> bool {
+        self.session.is_cluster() && self.session.lane_version >= CATALOG_VERSION
+    }
+
+    /// Returns whether this peer's demand is passed on to `upstream`.
+    pub(super) fn relays_to(&self, upstream: &Pairing) -> bool {
+        relays(&self.session, &upstream.session) || self.cut_off.contains(&upstream.session.peer())
     }
 
     pub(super) fn has_demand(&self) -> bool {

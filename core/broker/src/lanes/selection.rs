@@ -12,6 +12,8 @@ use packhorse_queue::LaneCursor;
 /// doubles the time.
 const BOUNCE_HOLD_MS: u64 = 1_000;
 const MAX_BOUNCE_HOLD_MS: u64 = 60_000;
+/// The return delay after [`Local::Finished`].
+const FINISHED_DELAY_MS: u64 = 100;
 /// How long messages that the peer has rejected are passed over. Its permissions may change meanwhile.
 const EXCLUSION_MS: u64 = 30_000;
 
@@ -24,7 +26,21 @@ pub(super) struct Rules {
     pub(super) max_bytes: u64,
     /// The node is draining, so nothing waits.
     pub(super) evacuates: bool,
+    /// Messages that are not due yet go too.
+    pub(super) takes_delayed: bool,
+    pub(super) local: Local,
     pub(super) options: LaneOptions,
+}
+
+/// The consumers of the source queue, as they matter to another node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Local {
+    /// There are some, or were a moment ago.
+    Present,
+    #[default]
+    Absent,
+    /// They have consumed something before they left, so what they leave behind is not circling.
+    Finished,
 }
 
 impl Rules {
@@ -40,7 +56,14 @@ impl Rules {
         }
         let excess = route.transfers().checked_sub(self.options.max_bounces);
         let hold_ms = excess.map_or(1, |excess| (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS));
-        Some(self.options.return_delay_ms.max(hold_ms))
+        let delay_ms = self.options.return_delay_ms;
+        Some(match self.local {
+            Local::Present => delay_ms.max(hold_ms),
+            Local::Absent => delay_ms.max(1),
+            // An operator who has raised the delay wants messages to wait for their consumer's return.
+            Local::Finished if delay_ms > LaneOptions::default().return_delay_ms => delay_ms,
+            Local::Finished => delay_ms.clamp(1, FINISHED_DELAY_MS),
+        })
     }
 }
 

@@ -1,11 +1,10 @@
 //! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the backlog among them.
 
 use super::Env;
-use super::inlet::relays;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
-use super::selection::Rules;
+use super::selection::{Local, Rules};
 use super::station::{Station, push_exact};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
@@ -82,7 +81,8 @@ impl Station {
         let route = self.route_to(env, peer).map(|route| &self.pairings[route]);
         let is_gone = route.is_some_and(|p| (p.remote_id, !p.remote_exists) > (peer_queue, false));
         let lane = &mut self.outgoing[at];
-        let is_drained = env.shared.draining && env.ready() == 0 && lane.moving() == 0;
+        let is_drained =
+            env.shared.draining && env.ready() + route.map_or(0, |to| delayed(env, to)) + lane.moving() == 0;
         let wanted = route.filter(|p| !is_gone && !is_drained && p.remote.refusal.is_none() && lane.released.is_none());
         let wanted = wanted.map(|pairing| pairing.session.id);
         let Some(session) = wanted.or(lane.session).or(env.shared.outlets.newest_to(peer)) else {
@@ -108,7 +108,7 @@ impl Station {
         // An upstream relay has no supply of its own, and shows its need by attaching a lane.
         let has_lane = |other: &Pairing| self.incoming.iter().any(|lane| lane.session == Some(other.session.id));
         let may_supply = |other: &Pairing| other.remote.supply > 0 || other.session.plain || has_lane(other);
-        let is_relay = || self.pairings.iter().any(|p| may_supply(p) && relays(&pairing.session, &p.session));
+        let is_relay = || self.pairings.iter().any(|p| may_supply(p) && pairing.relays_to(p));
         let is_needed = pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand())
             || pairing.has_demand() && !env.shared.draining && is_relay();
         let id = LaneId {
@@ -148,7 +148,7 @@ impl Station {
         }
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
         let (pairing, mut lane) = (&mut self.pairings[at], lane.map(|lane| &mut self.outgoing[lane]));
-        let rules = rules(env, pairing, lane.as_deref());
+        let rules = rules(env, pairing, lane.as_deref(), self.activity.local);
         pairing.selection.exclude(env, lane.iter_mut().flat_map(|lane| lane.rejected.drain(..)));
         let (cursor, mut filter) = pairing.selection.prepare(rules, idle_ms.unwrap_or(0));
         let sent = lane.map_or(0, |lane| lane.send_messages(env, &rules, share, cursor, &mut filter));
@@ -162,10 +162,13 @@ impl Station {
                 pairing.backlog = u64::from(!pairing.remote.selectors.is_empty());
                 env.revisit();
             }
-            Some(Backlog::Empty) | None => {}
+            Some(Backlog::Empty) | None => pairing.backlog = delayed(env, pairing),
         }
         if let Some((delay_ms, idle_ms)) = pairing.selection.shortest_delay_ms().zip(idle_ms) {
             env.has_reached(env.now_ms() + delay_ms - idle_ms);
+            if let Some(at_ms) = self.activity.absent_at_ms() {
+                env.has_reached(at_ms);
+            }
         }
         if sent > 0 && (pairing.backlog > 0 || at > 0) {
             env.revisit();
@@ -179,7 +182,7 @@ impl Station {
             return 0;
         }
         if pairing.pushes() {
-            return env.ready();
+            return env.ready() + delayed(env, pairing);
         }
         if self.is_bypassed(env, pairing) {
             return 0;
@@ -226,7 +229,7 @@ impl Station {
     }
 }
 
-fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>) -> Rules {
+fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, local: Local) -> Rules {
     let Pairing { session, remote, evacuates, .. } = pairing;
     let hops_beyond = if pairing.pushes() { 0 } else { remote.demand.len().saturating_sub(1) as u8 };
     Rules {
@@ -239,6 +242,17 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>) -> Rules {
             .unwrap_or(u64::MAX),
         // A forwarder follows its route even back to where a message came from.
         evacuates: *evacuates || pairing.audience.is_some(),
+        takes_delayed: takes_delayed(env, pairing),
+        local: if pairing.is_node() { local } else { Local::Present },
         options: env.cx.network.lanes,
     }
+}
+
+fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
+    env.shared.draining && pairing.pushes() && pairing.is_node()
+}
+
+/// Returns how many messages go to a peer although they are not due.
+fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
+    if takes_delayed(env, pairing) { env.queue().map_or(0, |queue| queue.stats().scheduled) } else { 0 }
 }

@@ -5,6 +5,7 @@ use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::replies::{ReplyPath, reply_session};
+use super::selection::Local;
 use crate::mail::{Abandonment, LargeEvent, Session, SessionRef};
 use crate::queues::Demand;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Request, ToSource, ToTarget, Wire};
@@ -13,6 +14,8 @@ use packhorse_store::RecoveredLane;
 
 /// How long consumers must be without credit before demand is relayed past them.
 const DORMANT_MS: u64 = 100;
+/// How long a node must be without consumers before even a bouncing message leaves it.
+const ABSENT_MS: u64 = 1_600;
 
 #[derive(Debug, Default)]
 pub(super) struct Station {
@@ -23,6 +26,8 @@ pub(super) struct Station {
     pub(super) incoming: Vec<Incoming>,
     pub(super) activity: Activity,
     pub(super) reply_path: Option<Box<ReplyPath>>,
+    /// Other nodes' messages may be taking turns with the backlog.
+    pub(super) interleaves: bool,
     generation: Option<u64>,
 }
 
@@ -41,13 +46,33 @@ pub(super) struct Activity {
     pub(super) is_dormant: bool,
     /// Since the last visit, one has asked for a drain that the queue could not fill.
     pub(super) polls: bool,
+    pub(super) local: Local,
+    /// The acknowledgements up to when the last consumer left.
+    acknowledged: u64,
+    left_ms: u64,
 }
 
 impl Activity {
+    /// Returns when consumers that have just left will count as absent.
+    pub(super) fn absent_at_ms(&self) -> Option<u64> {
+        (self.local == Local::Present && self.demand.consumers == 0).then_some(self.left_ms + ABSENT_MS)
+    }
+
     /// What held at the last visit has held until now.
     fn update(&mut self, env: &mut Env<'_>, demand: Demand) {
         let (ready, now_ms) = (env.ready() - demand.unwanted, env.now_ms());
         let before = std::mem::replace(&mut self.demand, demand);
+        if demand.consumers > 0 {
+            self.local = Local::Present;
+        } else if before.consumers > 0 {
+            let total = env.queue().map_or(0, |queue| queue.stats().acknowledged_total);
+            self.local =
+                if std::mem::replace(&mut self.acknowledged, total) < total { Local::Finished } else { Local::Present };
+            self.left_ms = now_ms;
+        }
+        if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.local = Local::Absent;
+        }
         let is_active = before.credit > 0 || demand.credit > 0;
         self.active_ms = self.active_ms.max(demand.credited_ms).max(is_active.then_some(now_ms));
         let keeps_up = demand.credit > 0 && ready <= demand.credit;
@@ -125,6 +150,7 @@ impl Station {
         }
         self.renew_pairings(env);
         if let Some(name) = self.name.clone() {
+            self.find_detours(env);
             self.send(env, &name);
             let holds_drains = self.receive(env, &name);
             env.queues.watch(env.id, !self.pairings.is_empty(), holds_drains);

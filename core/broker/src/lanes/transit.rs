@@ -4,7 +4,7 @@
 //! offset of the clocks plus the time in transit. A frame whose difference exceeds the smallest recent one was therefore
 //! in transit for at least that much longer. The estimate is a lower bound, so no message expires early.
 
-use packhorse_model::Head;
+use packhorse_model::{Head, MAX_DURATION_MS};
 
 /// The smallest difference is taken from the current and the previous period, so that clock drift does not add up.
 const PERIOD_MS: u64 = 10_000;
@@ -32,6 +32,9 @@ impl Transit {
 
 /// Converts the times of a head to the age and the remaining time to live, as a transfer carries them.
 pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
+    if head.due_ms().is_some() {
+        return Head { arrived_ms: head.arrived_ms.saturating_sub(now_ms), ..*head };
+    }
     let mut from_now = Head { arrived_ms: now_ms, ..*head };
     if let Some(at_ms) = head.expires_ms() {
         from_now.expire_at(at_ms);
@@ -41,12 +44,18 @@ pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
 
 /// Counts time in transit against the head of a transfer.
 pub(super) fn aged(head: Head, transit_ms: u64) -> Head {
+    if head.due_ms().is_some() {
+        return relative(&head, transit_ms);
+    }
     let left = relative(&Head { arrived_ms: 0, ..head }, transit_ms);
     Head { arrived_ms: head.arrived_ms.saturating_add(transit_ms), ..left }
 }
 
 /// Converts the head of a transfer to this broker's clock, which may be younger than the message.
 pub(super) fn localize(head: Head, now_ms: u64) -> Head {
+    if head.due_ms().is_some() {
+        return Head { arrived_ms: now_ms + head.arrived_ms.min(MAX_DURATION_MS), ..head };
+    }
     let mut local = Head { arrived_ms: now_ms.saturating_sub(head.arrived_ms), ..head };
     match (Head { arrived_ms: now_ms, ..head }).expires_ms() {
         // A time to live of 0 means none, so an expired message travels with 1 ms.

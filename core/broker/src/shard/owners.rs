@@ -118,9 +118,8 @@ impl Owners {
             Service::Transactions => ClusterXa::of(&mut self.broker()).on_event(event),
             Service::ClientIds => self.links.serve_client_ids(&mut self.cx, event),
             Service::Homes => {
-                if let ServiceEvent::MembersChanged(_) = event {
-                    self.lanes.review();
-                }
+                let Owners { cx, topology, queues, .. } = self;
+                self.lanes.on_service(&mut Host { cx, topology, queues }, event);
             }
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())

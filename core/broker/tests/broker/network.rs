@@ -3,6 +3,7 @@
 mod bridges;
 mod catalog;
 mod cluster;
+mod fairness;
 mod identity;
 mod joining;
 mod matching;

@@ -10,6 +10,7 @@ const KNOWN_FLAGS: u8 = HeadFlags::PERSISTENT.0
     | HeadFlags::DURABLE_SAID.0
     | HeadFlags::PRIORITY_SAID.0
     | HeadFlags::GROUPED.0
+    | HeadFlags::DELAYED.0
     | HeadFlags::ABSOLUTE_EXPIRY.0
     | HeadFlags::TTL_IMPLIED.0
     | HeadFlags::TTL_IN_SECONDS.0;
@@ -24,6 +25,7 @@ wire_struct! {
         /// Its number in that epoch.
         pub number: u64,
         /// Clocks differ, so `arrived_ms` holds the message's age, and `ttl_ms` the time that it has left.
+        /// A delayed message has the rest of its delay in `arrived_ms`, and its time to live counts from then.
         pub head: Head,
         /// Earlier deliveries.
         pub deliveries: u32,

@@ -9,6 +9,8 @@ use packhorse_model::{Origin, Sequence, SortedSet};
 
 /// Maximum entries that one call skips, which bounds a turn.
 pub(super) const SKIP_BUDGET: u32 = 4096;
+/// Entries that a search for arrivals skips before it jumps to the next one.
+const JUMP_BUDGET: u32 = 64;
 
 /// How many returned entries are tracked in a list with so many ready ones. Beyond that a cursor starts over, at a cost that
 /// is proportional to the returns.
@@ -99,6 +101,34 @@ impl LaneCursor {
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
         self.next_eligible(entries, &mut budget, &mut eligible).err().unwrap_or(Backlog::Ready)
+    }
+
+    /// Returns the first ready entry of a level whose origin is `eligible`. It jumps over the entries without one.
+    pub(super) fn next_arrival(
+        &mut self,
+        entries: &mut IndexedEntries,
+        level: u8,
+        eligible: &dyn Fn(Option<&Origin>) -> bool,
+    ) -> Result<Place, Backlog> {
+        let (cursor, reader, list) = (self.level(level), entries.reader(), entries.list(level));
+        let (mut found, mut wanted) = (Err(Backlog::Searching), None);
+        cursor.catch_up(list);
+        for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
+            let run = entries.origins().iter_from(cursor.from).next();
+            cursor.from = cursor.from.max(run.map_or(entries.next_sequence(), |run| run.first));
+            let (mut budget, is_eligible) =
+                (JUMP_BUDGET, |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref()));
+            found = cursor.seek(list, &mut budget, is_eligible, |sequence| wanted = Some(sequence));
+            if found != Err(Backlog::Searching) {
+                break;
+            }
+        }
+        if let Some(sequence) = wanted {
+            entries.want_page(level, sequence);
+        }
+        let horizon = &mut entries.list_mut(level).returns.horizon;
+        *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
+        found
     }
 
     /// Returns the level and place of the first eligible entry, or why there is none.

@@ -5,14 +5,17 @@ use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
 use crate::context::Context;
 use crate::entry::Event;
 use crate::footprint::Lazy;
-use crate::indexed::IndexedEntries;
+use crate::indexed::{IndexedEntries, LOAD_BYTES};
 use crate::input::Effect;
 use crate::list::Place;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use packhorse_model::{Content, Head, LaneId, Origin, Overlay, Sequence};
-use packhorse_store::{Handover, LaneOp, Op, Run};
+use packhorse_model::{Content, Head, HeadFlags, LaneId, Origin, Overlay, Sequence};
+use packhorse_store::{Handover, LaneOp, Load, Op, Run};
+
+/// Bodies per load of delayed entries, whose due times may be in any order.
+const DELAYED_LOAD_COUNT: u32 = 32;
 
 /// A lane's request for entries.
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +118,49 @@ impl Departures<'_, '_> {
         backlog
     }
 
+    /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the due time.
+    pub(crate) fn leave_delayed(
+        &mut self,
+        departure: Departure,
+        mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Vec<Departed> {
+        let (mut departed, mut bytes, mut cursor) = (Vec::new(), 0, (0, 0, 0));
+        while !self.is_blocked && (departed.len() as u64) < departure.max_count && bytes < departure.max_bytes {
+            let Some((sequence, level)) = self.cx.entries.timers().delayed_below(Sequence::MAX, &mut cursor) else {
+                self.cx.entries.want_page_below(Sequence::MAX);
+                break;
+            };
+            let place = self.cx.entries.find(level, sequence).expect("a scheduled entry is in its list");
+            let (packed, due_ms) = (self.cx.entries.slot(level, place).packed, cursor.0);
+            cursor.1 += 1;
+            if !eligible(sequence, packed.length(), self.cx.entries.reader().origin(sequence).as_ref()) {
+                continue;
+            }
+            if !packed.resident(self.cx.turn.oldest_resident) {
+                self.load_delayed(level, sequence);
+                break;
+            }
+            self.cx.transition(level, place, Event::Due);
+            let one =
+                Departure { first_number: departure.first_number + departed.len() as u64, max_count: 1, ..departure };
+            self.leave_each(one, &mut departed, |_, _, _| Ok((level, place)));
+            keep_delay(self.cx.entries, level, place, true);
+            let head = &mut departed.last_mut().expect("a resident entry leaves").head;
+            head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
+            head.flags = head.flags.with(HeadFlags::DELAYED);
+            bytes += packed.length();
+        }
+        departed
+    }
+
+    fn load_delayed(&mut self, level: u8, from: Sequence) {
+        if !self.cx.entries.is_loading(level) {
+            let load = Load { queue: self.cx.entries.id(), level, from, count: DELAYED_LOAD_COUNT, bytes: LOAD_BYTES };
+            self.cx.entries.begin_load(load);
+            self.cx.out.push(Effect::Load(load));
+        }
+    }
+
     fn departed(&self, number: u64, slot: &Slot) -> Departed {
         let history = self.cx.entries.history_of(slot);
         Departed {
@@ -127,5 +173,12 @@ impl Departures<'_, '_> {
             overlay: history.and_then(|history| history.overlay.clone()),
             origin: self.cx.entries.reader().origin(slot.sequence),
         }
+    }
+}
+
+/// Makes a moving entry wait for its due time again if it is reclaimed.
+pub(super) fn keep_delay(entries: &mut IndexedEntries, level: u8, place: Place, was_delayed: bool) {
+    if was_delayed {
+        entries.slot_mut(level, place).packed.set_delayed(true);
     }
 }

@@ -56,6 +56,9 @@ impl Lanes {
         let mut resolved = Resolved::default();
         for run in self.release(lane, epoch, numbers, turn) {
             for sequence in run.keys().map(|number| run.value_of(number)) {
+                if run.tag == Handover::InDoubt {
+                    entries.end_delay(sequence, turn);
+                }
                 let (level, place) = match (run.tag, entries.find_live(sequence)) {
                     (Handover::Moving, _) => find_moving(entries, sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
@@ -99,6 +102,9 @@ impl Lanes {
                 }
                 let event = if how == Reclaim::InDoubt { Event::ReclaimInDoubt } else { Event::Reclaim };
                 cx.transition(level, place, event);
+                if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
+                    cx.entries.end_delay(sequence, cx.turn);
+                }
                 match how {
                     Reclaim::InDoubt => {}
                     Reclaim::Refused(detail) if !cx.entries.dead_letters() => {

@@ -4,13 +4,14 @@ use super::cursor::{Position, earlier};
 use super::groups::{Membership, Owner};
 use super::members::Member;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan, cost, matches};
-use super::searches::SearchId;
+use super::searches::{SearchId, text};
 use super::{Matcher, Matching};
 use crate::consumers::{ConsumerId, Consumers};
 use crate::dispatch::{Dispatcher, Offer};
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::Effect;
+use crate::lanes::{Guests, Verdict};
 use crate::slot::Slot;
 use alloc::vec::Vec;
 use packhorse_model::HeadFlags;
@@ -226,12 +227,14 @@ impl Dispatcher<'_, '_> {
     }
 
     fn serve(&mut self, (id, index, search): Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
+        let has_guests = self.cx.entries.consumers().guests.is_some();
         let (Some(matcher), mut scan) = self.cx.entries.scan(contents, self.cx.turn.oldest_resident, steps) else {
             return Served::Blocked;
         };
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
+            Ok(Some(found)) if has_guests => return self.deliver_in_turn(found, (id, index, search), contents),
             Ok(Some(found)) => return self.deliver_found(found, (id, index, search)),
             Ok(None) => matcher.members.sleep(index),
             Err(Pause::Shared) => matcher.members.rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
@@ -247,6 +250,33 @@ impl Dispatcher<'_, '_> {
             }
         }
         Served::Passed
+    }
+
+    #[cold]
+    fn deliver_in_turn(&mut self, first: Found, taker @ (id, _, search): Taker, contents: &mut dyn Contents) -> Served {
+        let selector = self.cx.entries.matching_mut().active().searches.get_mut(search).selector.clone();
+        let (selector, level, mut guest) = (text(selector.as_ref()), first.position.level(), None);
+        Guests::choose(self.cx.entries, selector, level, &mut |entries, place| {
+            let (slot, mut steps) = (*entries.slot(level, place), SCAN_STEPS);
+            let (Some(matcher), mut scan) = entries.scan(contents, self.cx.turn.oldest_resident, &mut steps) else {
+                return Verdict::Leave;
+            };
+            match matcher.examine(search, &slot, &mut scan) {
+                Ok(None) => return Verdict::Pass,
+                Ok(Some(found)) => {
+                    let owner = found.membership.and_then(|membership| matcher.groups.owner(membership.group));
+                    guest = owner.is_none_or(|owner| owner == Owner::Consumer(id)).then_some(found);
+                }
+                Err(Pause::Body(_)) => entries.load(level, slot.sequence, self.cx.out),
+                Err(_) => {}
+            }
+            if guest.is_some() { Verdict::Take } else { Verdict::Leave }
+        });
+        let served = self.deliver_found(guest.unwrap_or(first), taker);
+        if matches!(served, Served::Delivered) {
+            Guests::on_delivered(self.cx.entries, selector, guest.is_some());
+        }
+        served
     }
 
     fn deliver_found(&mut self, found: Found, (id, index, search): Taker) -> Served {

@@ -2,7 +2,7 @@
 
 use super::Outgoing;
 use crate::content::peer_refusal;
-use crate::lanes::selection::Rules;
+use crate::lanes::selection::{Local, Rules};
 use crate::lanes::transit::relative;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
@@ -46,7 +46,7 @@ impl Outgoing {
         rules: &Rules,
         count: u64,
         cursor: &mut LaneCursor,
-        filter: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        mut filter: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> u64 {
         let is_free = count > 0 && self.download.is_none() && self.in_flight_bytes < IN_FLIGHT_BYTES;
         let Some(session) = self.session.filter(|_| is_free && env.has_reached(self.retry_at_ms)) else { return 0 };
@@ -61,7 +61,12 @@ impl Outgoing {
             max_bytes: BATCH_BYTES,
         };
         let batch = env.queues.lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-            queue.leave_matching(departure, cursor, filter, contents, turn, out)
+            let batch = queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
+            if batch.is_empty() && rules.takes_delayed {
+                queue.leave_delayed(departure, filter, turn, out)
+            } else {
+                batch
+            }
         });
         let batch = batch.unwrap_or_default();
         let (count, Some(outlet)) = (batch.len() as u64, env.shared.outlets.get_mut(session)) else { return 0 };
@@ -103,6 +108,9 @@ impl Outgoing {
 
     fn extend_route(&mut self, env: &Env<'_>, rules: &Rules, before: Option<&Bytes>) -> Vec<u8> {
         let mut route = before.and_then(|route| Route::decode(route).ok()).unwrap_or(Route::new(rules.own, env.id));
+        if rules.local == Local::Finished {
+            route.forgive_transfers();
+        }
         if route.transfers() >= rules.options.max_bounces && route.hops_to(rules.peer).is_some() {
             self.bounced_ms = Some(env.now_ms());
         }

@@ -1,0 +1,88 @@
+//! Messages reach consumers on other nodes despite backlogs, brief consumers, broken links and delays.
+
+use super::{A, B, C, fresh, send};
+use crate::matching::{select, tagged};
+use crate::timers::delayed;
+use crate::world::{Mesh, meshes};
+use packhorse_broker::{Command, NetworkCommand};
+
+pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
+    meshes(3, |mesh| {
+        [A, B, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(1_000);
+        test(mesh);
+        mesh.isolated = vec![A, B, C];
+        [A, B, C].into_iter().for_each(|node| mesh.cut(node));
+        mesh.pass(3_000);
+    });
+}
+
+#[test]
+fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
+    for (priority, selector) in [(9, ""), (4, ""), (9, "x = 1"), (4, "x = 1")] {
+        clusters(|mesh| {
+            send(mesh, B, "q", (100..400).map(|n| tagged(n, 1)));
+            let c = mesh[B].client("busy");
+            let r = select(&mut mesh[B], c, selector, 1);
+            mesh.pass(500);
+            send(mesh, A, "q", (0..12).map(|n| tagged(n, 1).priority(priority)));
+            for _ in 0..40 {
+                mesh[B][c].accept_all(r);
+                mesh[B][c].credit(r, 1);
+                mesh.pass(25);
+            }
+            let (moved, local): (Vec<_>, Vec<_>) = mesh[B][c].numbers(r).into_iter().partition(|n| *n < 100);
+            assert_eq!((moved, local), ((0..12).collect(), (100..129).collect()), "{priority} {selector}");
+        });
+    }
+}
+
+#[test]
+fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
+    clusters(|mesh| {
+        mesh[A].fill("q", 0..40);
+        for (number, node) in (0..40).zip([B, A].into_iter().cycle()) {
+            let c = mesh[node].client("brief");
+            let r = mesh[node][c].receiver("q", 1_000);
+            mesh.pass(250);
+            assert_eq!(mesh[node][c].numbers(r).first(), Some(&number));
+            mesh[node][c].accept(r, 0);
+            mesh[node][c].close();
+        }
+        assert_eq!((mesh.depths("q"), mesh[A].alarms()), (vec![0; 3], vec![]));
+    });
+}
+
+#[test]
+fn messages_go_round_a_broken_link() {
+    clusters(|mesh| {
+        mesh.separated.push([A, C]);
+        mesh.cut(C);
+        mesh[A].fill("q", 0..20);
+        assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..20));
+        assert_eq!([A, B, C].map(|node| mesh.cluster(node).traffic.sent_total), [20, 20, 0]);
+    });
+}
+
+#[test]
+fn a_drain_moves_delayed_messages_with_their_due_time_even_if_it_is_interrupted() {
+    for turns in [0, 4, 6, 8, 10, 12, 16] {
+        clusters(|mesh| {
+            send(mesh, B, "q", [delayed(0, 30_000), delayed(1, 20_000), delayed(2, 30 * 86_400_000)]);
+            mesh.run();
+            mesh[B].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
+            (0..turns).for_each(|_| _ = mesh.turn());
+            mesh.crash(B);
+            mesh.pass(2_000);
+            mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
+            assert!(mesh.cluster(B).drained);
+            let c = mesh[C].client("waiting");
+            let r = mesh[C][c].receiver("q", 9);
+            for (ms, due) in [(15_000, &[][..]), (4_000, &[1]), (10_000, &[1, 0])] {
+                mesh.pass(ms);
+                assert_eq!(mesh[C][c].numbers(r), due);
+            }
+            assert_eq!(mesh.depths("q").iter().sum::<u64>(), 3);
+        });
+    }
+}

@@ -1,0 +1,149 @@
+//! *Guests* are the entries from brokers that have no consumer for them. Within a priority they take turns with the
+//! queue's other entries, so that its backlog does not delay them.
+
+use super::{Backlog, LaneCursor};
+use crate::indexed::IndexedEntries;
+use crate::list::Place;
+use crate::slot::Flag;
+use alloc::string::String;
+use alloc::vec::Vec;
+use packhorse_model::{BrokerId, Origin, SortedMap};
+
+/// Range of the guests that the consumers of one selector ask for at a time.
+const APPETITE: (u64, u64) = (8, 128);
+/// With more selectors than this, all start over.
+const MAX_SELECTORS: usize = 4096;
+/// Maximum unwanted guests that are passed per delivery.
+const MAX_PASSED: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Guests {
+    brokers: Vec<BrokerId>,
+    by_selector: SortedMap<String, Rotation>,
+}
+
+#[derive(Debug, Default)]
+struct Rotation {
+    cursor: LaneCursor,
+    guest_was_last: bool,
+    /// Deliveries since the latest arrival for which no guest was ready.
+    missed: u64,
+}
+
+/// What a consumer can do with a guest.
+pub(crate) enum Verdict {
+    Take,
+    /// It keeps its turn for another consumer, or until it is loaded.
+    Leave,
+    /// No consumer with this selector wants it.
+    Pass,
+}
+
+/// A route begins with the id of its first broker.
+fn is_from(origin: Option<&Origin>, brokers: &[BrokerId]) -> bool {
+    origin.is_some_and(|origin| brokers.iter().any(|broker| origin.route.starts_with(&broker.0)))
+}
+
+impl Guests {
+    /// Returns whether the queue has to take turns for a broker's messages, because the oldest ready one is another's.
+    pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
+        entries.first_ready().is_some_and(|first| !is_from(entries.reader().origin(first).as_ref(), &[broker]))
+    }
+
+    pub(crate) fn invite(&mut self, broker: BrokerId) {
+        if !self.brokers.contains(&broker) {
+            self.brokers.push(broker);
+            self.by_selector.clear();
+        }
+    }
+
+    pub(crate) fn appetite(&self, selector: &str) -> u64 {
+        let missed = self.by_selector.get(selector).map_or(0, |rotation| rotation.missed);
+        if missed == 0 { 0 } else { (2 * missed).clamp(APPETITE.0, APPETITE.1) }
+    }
+
+    pub(crate) fn on_arrival(&mut self) {
+        self.by_selector.values_mut().for_each(|rotation| rotation.missed = 0);
+    }
+
+    /// Returns the guest that a consumer gets in place of the first entry of `level`, if it is a guest's turn.
+    #[cold]
+    pub(crate) fn choose(
+        entries: &mut IndexedEntries,
+        selector: &str,
+        level: u8,
+        judge: &mut dyn FnMut(&mut IndexedEntries, Place) -> Verdict,
+    ) -> Option<Place> {
+        let mut guests = entries.consumers_mut().guests.take()?;
+        let chosen = guests.search(entries, selector, level, judge);
+        entries.consumers_mut().guests = Some(guests);
+        chosen
+    }
+
+    /// Ends a turn with a delivery.
+    #[cold]
+    pub(crate) fn on_delivered(entries: &mut IndexedEntries, selector: &str, was_guest: bool) {
+        if let Some(rotation) = entries.consumers_mut().guests.as_mut().and_then(|it| it.by_selector.get_mut(selector))
+        {
+            rotation.guest_was_last = was_guest;
+        }
+    }
+
+    fn search(
+        &mut self,
+        entries: &mut IndexedEntries,
+        selector: &str,
+        level: u8,
+        judge: &mut dyn FnMut(&mut IndexedEntries, Place) -> Verdict,
+    ) -> Option<Place> {
+        if !self.by_selector.contains_key(selector) {
+            if self.by_selector.len() >= MAX_SELECTORS {
+                self.by_selector.clear();
+            }
+            self.by_selector.insert(selector.into(), Rotation::default());
+        }
+        let rotation = self.by_selector.get_mut(selector).filter(|rotation| !rotation.guest_was_last)?;
+        for _ in 0..MAX_PASSED {
+            let found = rotation.cursor.next_arrival(entries, level, &|origin| is_from(origin, &self.brokers));
+            rotation.missed += u64::from(found == Err(Backlog::Empty));
+            let place = found.ok()?;
+            let slot = *entries.slot(level, place);
+            match if slot.packed.has(Flag::Restricted) { Verdict::Pass } else { judge(entries, place) } {
+                Verdict::Take => return Some(place),
+                Verdict::Leave => break,
+                Verdict::Pass => rotation.cursor.advance(level, slot.sequence),
+            }
+        }
+        None
+    }
+}
+
+/// Lets the messages of other brokers take turns with a queue's backlog.
+#[derive(Debug)]
+pub struct Interleaving<'a>(pub &'a mut IndexedEntries);
+
+impl Interleaving<'_> {
+    /// Begins to interleave the messages that were published at `broker`, if a backlog would delay them.
+    pub fn invite(&mut self, broker: BrokerId) {
+        if self.0.is_matching() || Guests::would_wait(self.0, broker) {
+            self.0.consumers_mut().guests.get_or_insert_default().invite(broker);
+        }
+    }
+
+    /// Returns to plain queue order.
+    pub fn end(&mut self) {
+        if self.0.consumers().guests.is_some() {
+            self.0.consumers_mut().guests = None;
+        }
+    }
+
+    /// Returns how many such messages the consumers with this selector would take beyond their credit.
+    pub fn appetite(entries: &IndexedEntries, selector: &str) -> u64 {
+        entries.consumers().guests.as_ref().map_or(0, |guests| guests.appetite(selector))
+    }
+
+    /// Notes that messages are arriving, which uses up that appetite.
+    pub fn on_arrival(&mut self) {
+        self.0.consumers_mut().guests.iter_mut().for_each(|guests| guests.on_arrival());
+    }
+}
