@@ -17,6 +17,7 @@ pub mod definitions;
 pub mod escape;
 pub mod messages;
 pub mod network;
+pub mod nodes;
 pub mod operations;
 pub mod problem;
 pub mod queues;

@@ -14,6 +14,7 @@ pub(crate) use temporary::hide_temporary_names;
 
 use crate::api::{App, no_method};
 use crate::arguments::BODY_BYTES;
+use crate::nodes::FromNode;
 use crate::problem::Problem;
 use crate::server::{Encrypted, Peer};
 use crate::slots::Slot;
@@ -32,6 +33,9 @@ const CHALLENGES: [&str; 2] = [r#"Basic realm="Packhorse", charset="UTF-8""#, r#
 
 /// Describes the connection of a request.
 pub(crate) fn channel(extensions: &Extensions) -> Channel {
+    if let Some(FromNode(node)) = extensions.get() {
+        return Channel { peer: format!("node {node}").into(), ..Channel::default() };
+    }
     let Peer(peer) = *extensions.get().expect("the server adds the peer to each request");
     Channel {
         peer: peer.to_string().into(),
@@ -65,6 +69,8 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
     // The body is read before the login is checked, so that a slow request cannot outlast a revocation.
     let body =
         if app.node.access().is_open() || is_upload { body } else { read_limited(body, BODY_BYTES).await?.into() };
+    // The asking node hides names after it has merged the lists.
+    let is_forwarded = head.extensions.get::<FromNode>().is_some();
     let slot = head.extensions.remove::<Arc<Slot>>();
     if let Some(slot) = slot.as_ref().filter(|_| head.headers.contains_key(header::AUTHORIZATION)) {
         slot.begin_login();
@@ -87,7 +93,7 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
     caller.record_status(response.status());
     // Messages are shown and exported as they are, including their reply-to.
     let is_report = route.is_some_and(|route| !route.contains("/messages"));
-    if is_report && app.node.access().role(caller.principal()) == Some(Role::Viewer) {
+    if is_report && !is_forwarded && app.node.access().role(caller.principal()) == Some(Role::Viewer) {
         return Ok(temporary::hide_in(response).await);
     }
     Ok(response)

@@ -5,7 +5,7 @@ use crate::erased::erase;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
-use crate::request::Parameters;
+use crate::request::{ApiRequest, Parameters};
 use crate::transactions::forward::include_other_nodes;
 use crate::{Gateway, Node, Phase, network, render, routes};
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -65,6 +65,7 @@ pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
         .fallback(erase(no_route))
         .method_not_allowed_fallback(erase(no_method))
         .layer(DefaultBodyLimit::max(BODY_BYTES))
+        .layer(from_fn_with_state(Arc::clone(&app), crate::nodes::extend))
         .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
         .layer(from_fn(move |request: Request, next: Next| limit_time(request, next, patience)))
         .with_state(app)
@@ -182,9 +183,10 @@ fn uptime_ms(node: &Node) -> u64 {
 /// Get Prometheus metrics
 #[cfg_attr(test, utoipa::path(
     get, path = "/metrics",
+    params(("cluster" = Option<String>, Query, description = "With `false`, other nodes are not asked")),
     responses((status = 200, body = String, description = "Prometheus text format 0.0.4"))
 ))]
-pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
+pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<Response, Problem> {
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE))];
     let about = About {
         version: env!("CARGO_PKG_VERSION"),
@@ -208,7 +210,14 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
         Some(limit) => Some(survey(&app, SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit)).await?),
         None => None,
     };
-    Ok((headers, metrics::render(about, report, network, topics, survey)).into_response())
+    let others = crate::nodes::Nodes::list(&app, request.caller.principal()).await?;
+    let is_wanted = request.query.get("cluster").is_none_or(|value| value != "false") && !others.is_alone();
+    let mut nodes = None;
+    if let Some((survey, monitoring)) = survey.as_ref().zip(app.node.monitoring.get()).filter(|_| is_wanted) {
+        nodes =
+            Some(metrics::NodeSeries::gather(&others, &app.node.name, &report, survey, monitoring.max_queues).await);
+    }
+    Ok((headers, metrics::render(about, report, network, topics, survey, nodes)).into_response())
 }
 
 pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {

@@ -11,6 +11,7 @@ mod format;
 mod history;
 mod layout;
 mod login;
+mod nodes;
 mod pages;
 mod sessions;
 mod visit;

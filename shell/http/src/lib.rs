@@ -24,6 +24,7 @@ mod monitored;
 mod monitoring;
 mod network;
 mod node;
+mod nodes;
 #[cfg(test)]
 mod openapi;
 mod operations;

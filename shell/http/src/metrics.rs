@@ -3,11 +3,13 @@
 //! Every label has a bounded number of values, so that clients cannot increase the number of series at will.
 
 mod network;
+mod nodes;
 mod queues;
 mod topics;
 
 use crate::{CompactionStatus, DiskStatus, ScrubStatus};
 pub(crate) use network::Network;
+pub(crate) use nodes::NodeSeries;
 use packhorse_broker::{Alarm, DiscardReason, QueueInDoubt, ShardReport, Survey};
 use packhorse_model::SortedSet;
 use prometheus_client::collector::Collector;
@@ -39,9 +41,10 @@ pub(crate) fn render(
     network: Option<Network>,
     topics: Option<Topics>,
     survey: Option<Survey>,
+    nodes: Option<NodeSeries>,
 ) -> String {
     report.totals.add(&survey.as_ref().map(|survey| survey.deleted).unwrap_or_default());
-    encode(Snapshot { about, alarms: codes(&report.alarms), report: Some(report), survey, network, topics })
+    encode(Snapshot { about, alarms: codes(&report.alarms), report: Some(report), survey, network, topics, nodes })
 }
 
 /// A standby has no shards to ask, and reports only on its process.
@@ -70,7 +73,14 @@ pub fn describe_metrics() -> String {
         scrub: Some(ScrubStatus::default()),
         ..About::default()
     };
-    render(about, ShardReport::default(), Some(Network::default()), Some(Topics::default()), Some(Survey::default()))
+    render(
+        about,
+        ShardReport::default(),
+        Some(Network::default()),
+        Some(Topics::default()),
+        Some(Survey::default()),
+        Some(NodeSeries::default()),
+    )
 }
 
 /// The values of one scrape.
@@ -82,11 +92,12 @@ struct Snapshot {
     survey: Option<Survey>,
     network: Option<Network>,
     topics: Option<Topics>,
+    nodes: Option<NodeSeries>,
 }
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Snapshot { about, report, alarms, survey, network, topics } = self;
+        let Snapshot { about, report, alarms, survey, network, topics, nodes } = self;
         let out = &mut encoder;
         let help = "Broker version as a label; the value is always 1";
         labeled(out, "info", help, "version", &mut [(about.version, 1)].into_iter())?;
@@ -114,6 +125,7 @@ impl Collector for Snapshot {
         labeled(out, "alarm", alarm_help, "code", alarms)?;
         survey.iter().try_for_each(|survey| queues::encode(out, survey))?;
         network.iter().try_for_each(|network| network::encode(out, network))?;
+        nodes.iter().try_for_each(|nodes| nodes.encode(out))?;
         topics.iter().try_for_each(|topics| topics::encode(out, topics))
     }
 }
@@ -265,6 +277,7 @@ mod tests {
             report,
             Some(Network::default()),
             Some(Topics::default()),
+            None,
             None,
         );
         for line in [

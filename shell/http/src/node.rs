@@ -46,6 +46,7 @@ pub struct Node {
     pub(crate) holder: OnceLock<Arc<dyn LeaseHolder>>,
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
     pub(crate) operations: Operations,
+    pub(crate) silent: crate::nodes::SilentNodes,
     pub(crate) uploads: Arc<Semaphore>,
     pub(crate) deep_scans: Arc<Semaphore>,
     #[cfg(feature = "failpoints")]
@@ -71,6 +72,7 @@ impl Node {
             holder: OnceLock::new(),
             standby_alarms: OnceLock::new(),
             operations: Operations::default(),
+            silent: Default::default(),
             deep_scans: Arc::new(Semaphore::new(crate::messages::DEEP_SCANS)),
             uploads: Arc::new(Semaphore::new(crate::upload::CONCURRENT)),
             #[cfg(feature = "failpoints")]

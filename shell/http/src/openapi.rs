@@ -1,7 +1,9 @@
 //! Generates `openapi.json` from the handlers and their types. Only tests compile this, because it is slow to build.
 
 use crate::access::Rule;
+use crate::nodes::Reach;
 use axum::http::Method;
+use serde_json::json;
 use utoipa::OpenApi;
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
@@ -39,7 +41,44 @@ fn generate() -> serde_json::Value {
             }
         }
     }
-    serde_json::to_value(api).expect("all keys of the document are strings")
+    let mut document = serde_json::to_value(api).expect("all keys of the document are strings");
+    describe_cluster(&mut document);
+    document
+}
+
+/// Adds the parameters and fields that [`crate::nodes`] handles for many routes.
+fn describe_cluster(document: &mut serde_json::Value) {
+    let parameter = |name, kind, text| json!({ "name": name, "in": "query", "required": false, "description": text, "schema": { "type": kind } });
+    for (method, path, _) in crate::routes::RULES {
+        let Some(reach) = Reach::of(&method.parse().unwrap(), path) else { continue };
+        let operation = &mut document["paths"][path][method.to_lowercase()];
+        let mut parameters = packhorse_api::nodes::items(&operation["parameters"]).to_vec();
+        parameters.push(parameter("node", "string", "Run the request only on this node of the cluster"));
+        let text = if reach == Reach::Change { "Act on every node" } else { "With `false`, ask no other node" };
+        parameters.extend((reach != Reach::One).then(|| parameter("cluster", "boolean", text)));
+        operation["parameters"] = parameters.into();
+        let body = operation.pointer("/responses/200/content/application~1json/schema/$ref").unwrap();
+        let place = body.as_str().unwrap()[1..].to_owned();
+        let mut schema = document.pointer_mut(&place).unwrap();
+        if schema.get("allOf").is_some() {
+            schema = schema["allOf"].as_array_mut().unwrap().last_mut().unwrap();
+        }
+        if schema["properties"].get("node").is_none() {
+            schema["properties"]["node"] = json!({ "type": "string", "description": "The node that it describes" });
+        }
+        if !matches!(reach, Reach::One | Reach::Anywhere) {
+            schema["properties"]["cluster"] = json!({ "$ref": "#/components/schemas/ClusterView" });
+        }
+    }
+    let outcome = json!({ "type": "string", "enum": ["ok", "absent", "unknown", "running", "failed"] });
+    let node = json!({ "node": { "type": "string" }, "outcome": outcome, "error": { "type": "string" } });
+    let nodes = json!({ "type": "array", "items": { "type": "object", "properties": node } });
+    document["components"]["schemas"]["ClusterView"] = json!({
+        "type": "object",
+        "description": "Only in a cluster: the fields of the enclosing object for all nodes, and each node's part.",
+        "required": ["complete", "nodes"],
+        "properties": { "complete": { "type": "boolean" }, "nodes": nodes },
+    });
 }
 
 /// Adds what all operations have in common, and the access rule.

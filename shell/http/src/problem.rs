@@ -81,18 +81,24 @@ impl From<NoAnswer> for Problem {
     }
 }
 
-impl IntoResponse for Problem {
-    fn into_response(self) -> Response {
-        let document = packhorse_api::problem::Problem {
+impl Problem {
+    pub(crate) fn document(self) -> packhorse_api::problem::Problem {
+        packhorse_api::problem::Problem {
             r#type: format!("urn:packhorse:problem:{}", self.code),
             title: self.status.canonical_reason().unwrap_or("Refused").into(),
             status: self.status.as_u16(),
             code: self.code.into(),
             detail: self.detail,
-        };
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let (status, document) = (self.status, self.document());
         let mut body = serde_json::to_vec(&document).expect("a flat document of texts");
         body.push(b'\n');
         let kind = HeaderValue::from_static("application/problem+json");
-        (self.status, [(header::CONTENT_TYPE, kind)], body).into_response()
+        (status, [(header::CONTENT_TYPE, kind)], body).into_response()
     }
 }

@@ -114,6 +114,7 @@ impl Server {
 async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopped: watch::Receiver<bool>) {
     tokio::spawn(traces::export(Arc::clone(&app)));
     let (node, api) = (Arc::clone(&app.node), api::router(Arc::clone(&app), limits.request));
+    tokio::spawn(crate::nodes::serve(Arc::clone(&app), api.clone()));
     let router = console::start(app, api, limits.request);
     let mut slots = Slots::new(limits.connections);
     loop {

@@ -34,6 +34,9 @@ impl Management {
             }
             ManagementCommand::Ask { node, timeout_ms, payload } => match nodes(cx).get(&node) {
                 Some(&node) => cx.call(node, Service::Management, id, timeout_ms, payload.into()),
+                None if node == cx.config.broker_name => {
+                    cx.call(cx.storage.broker_id(), Service::Management, id, timeout_ms, payload.into());
+                }
                 None => reply(cx, id, ManagementReply::Response(Err(NoResponse::Unreachable))),
             },
             ManagementCommand::Accept => {

@@ -13,7 +13,7 @@ pub enum ManagementCommand {
     Nodes,
     /// Sends a request to another node. Answered by [`ManagementReply::Response`].
     Ask {
-        /// A name from [`ManagementReply::Nodes`].
+        /// A name from [`ManagementReply::Nodes`], or this node's.
         node: String,
         /// How long to wait for the response.
         timeout_ms: u64,

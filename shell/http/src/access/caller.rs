@@ -45,7 +45,9 @@ impl Drop for Call {
 
 /// Omits unknown parameters, which may be misplaced secrets.
 fn audited_parameters(query: &str) -> String {
-    let is_known = |pair: &&str| matches!(pair.split('=').next(), Some("force" | "reason" | "who" | "rights"));
+    let is_known = |pair: &&str| {
+        matches!(pair.split('=').next(), Some("force" | "reason" | "who" | "rights" | "cluster" | "node"))
+    };
     query.split('&').filter(is_known).collect::<Vec<_>>().join("&")
 }
 

@@ -19,7 +19,7 @@ pub(crate) enum Scheme {
     Console,
 }
 
-/// Marks a request that the console makes for a user whom it has authenticated. No peer can set an extension.
+/// Marks a request of the console or another node for a user whom it has authenticated. No peer can set an extension.
 #[derive(Clone)]
 pub(crate) struct ConsoleUser(pub(crate) Principal);
 

@@ -5,6 +5,7 @@ mod edit;
 mod input;
 mod messages;
 mod queues;
+mod scope;
 mod users;
 
 use super::form::{Fields, url};
@@ -60,7 +61,7 @@ struct Dialog<'a> {
 /// The query names the subject. `form` is empty until it is submitted.
 async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Problem> {
     let query = &visit.query;
-    Ok(match name {
+    let mut action = match name {
         "create-queue" => queues::create(form),
         "limit-queue" => queues::limit(visit).await?,
         "pause-queue" => queues::pause(query),
@@ -88,7 +89,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "edit-user" => users::edit(visit).await?,
         "remove-user" => users::remove(query),
         _ => return Err(Problem::not_found("unknown-path", format!("there is no action {name:?}"))),
-    })
+    };
+    scope::offer(visit, name, form, &mut action).await?;
+    Ok(action)
 }
 
 pub(super) async fn ask(visit: Visit, Path(name): Path<String>) -> Response {
@@ -128,7 +131,7 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
 impl Action {
     async fn submit(&self, visit: &Visit, form: &Fields) -> Result<Value, Problem> {
         let mut body = self.body.clone();
-        for input in &self.inputs {
+        for input in self.inputs.iter().filter(|input| input.name != scope::FIELD) {
             let invalid = |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
             if let Some(value) = input.parse(form.get(input.name)).map_err(invalid)? {
                 body[input.name] = value;
@@ -150,6 +153,7 @@ impl Action {
         } else if let Ok(Reloaded { restart_required: names }) = Reloaded::from_json(answer) {
             details.extend((!names.is_empty()).then(|| format!("restart to apply {}", names.join(", "))));
         }
+        details.extend(scope::describe(answer));
         let details = details.join("; ");
         if details.is_empty() { format!("{}.", self.done) } else { format!("{}: {details}.", self.done) }
     }

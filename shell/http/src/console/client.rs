@@ -31,11 +31,13 @@ impl Visit {
         let Ok(response) = TowerToHyperService::new(self.console.api.clone()).call(request).await;
         let status = response.status();
         let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(unreadable)?;
-        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let mut answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if !status.is_success() {
             let detail = problem::Problem::from_json(&answer).map(|problem| problem.detail);
             return Err(Problem::new(status, "refused", detail.unwrap_or_else(|_| "the request is invalid".into())));
         }
+        self.note_nodes(&answer);
+        packhorse_api::nodes::widen(&mut answer);
         Ok(answer)
     }
 

@@ -78,10 +78,15 @@ impl Console {
     pub(super) async fn survey(&self, query: SurveyQuery, skip: usize) -> Result<Survey, Problem> {
         let mut survey = survey(&self.app, query).await?;
         survey.queues.drain(..skip.min(survey.queues.len()));
+        self.record(&survey);
+        Ok(survey)
+    }
+
+    /// Adds a sample for each queue of a survey of this node.
+    pub(super) fn record(&self, survey: &Survey) {
         let now = Instant::now();
         let all = survey.queues.iter().map(|queue| (Some(queue.id), &queue.figures)).chain([(None, &survey.all)]);
         self.history.record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
-        Ok(survey)
     }
 }
 

@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use packhorse_access::{Access, Principal, Role};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 pub(super) struct Visit {
@@ -26,6 +26,7 @@ pub(super) struct Visit {
     pub(super) query: Fields,
     /// The script wants only the live parts of the page.
     pub(super) is_refresh: bool,
+    pub(super) notes: Mutex<super::nodes::NodeNotes>,
 }
 
 impl FromRequestParts<Arc<Console>> for Visit {
@@ -62,6 +63,7 @@ impl Visit {
             is_admin: role == Role::Admin,
             uri: head.uri.clone(),
             query: Fields::parse(head.uri.query().unwrap_or_default().as_bytes()),
+            notes: Mutex::default(),
             is_refresh: head.headers.contains_key("x-refresh"),
         })
     }

@@ -232,6 +232,8 @@ impl Broker {
         match crate::http::request(self.http, "GET", &format!("/api/v1/queues/{name}"), "")? {
             (200, queue) => Ok(Some(queue)),
             (404, _) => Ok(None),
+            // This node lacks the queue, and cannot ask another.
+            (503, problem) if problem["code"] == "node-unavailable" => Ok(None),
             (status, body) => Err(format!("GET queue {name}: {status} {body}")),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::queues::on_queue;
 use super::{Action, Input, Kind};
-use crate::console::form::Fields;
+use crate::console::form::{Fields, encode, url};
 use crate::console::pages::message::{self, Body, FILTERS};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
@@ -55,7 +55,7 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
         button: "Retry",
         inputs,
         done: "Retried",
-        ..on_queue(&visit.query, Method::POST, &format!("/messages/{}/retry", message.sequence))
+        ..on_queue(&visit.query, Method::POST, &format!("/messages/{}/retry", encode(&message.sequence)))
     })
 }
 
@@ -77,17 +77,18 @@ fn bulk(query: &Fields, verb: &'static str) -> Action {
     let filters = FILTERS.iter().map(|name| (*name, query.get(name))).filter(|(_, value)| !value.is_empty());
     let conditions =
         Vec::from_iter(filters.clone().map(|(name, value)| format!(" with {name} “{value}”"))).join(" and");
+    let (number, node) = packhorse_api::nodes::split_id(query.get("sequence")).unwrap_or((query.get("sequence"), ""));
     let (subject, body) = match (query.get("sequence"), query.get("name")) {
         ("", queue) => (format!("all messages in {queue}{conditions}"), Value::from_iter(filters)),
         (sequence, queue) => {
-            let sequences = Some(vec![SequenceNumber::Text(sequence.into())]);
+            let sequences = Some(vec![SequenceNumber::Text(number.into())]);
             (
                 format!("message {sequence} in {queue}"),
                 to_json(&BulkArguments { sequences, ..BulkArguments::default() }),
             )
         }
     };
-    let path = format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase());
+    let path = url(&format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase()), &[("node", node)]);
     Action { title: format!("{verb} {subject}?"), button: verb, body, ..on_queue(query, Method::POST, &path) }
 }
 

@@ -6,7 +6,9 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
+use packhorse_api::Response;
 use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, LanePage, Progress};
+use packhorse_api::nodes::{NODE, items};
 use packhorse_model::{SortedMap, sort_by_key};
 
 /// The height that the map gives each neighbor, in SVG units.
@@ -62,17 +64,28 @@ struct Network<'a> {
     cluster: &'a Cluster,
     neighbors: Vec<Neighbor<'a>>,
     lanes: Vec<&'a Lane>,
+    /// The bridges of other nodes, each with its node.
+    elsewhere: Vec<(String, Bridge)>,
     table: Table<'a>,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let cluster: Cluster = visit.get("/cluster").await?;
-    let bridges = visit.list_all::<BridgePage>("/bridges?limit=1000").await?;
+    let bridges = visit.list_all::<BridgePage>("/bridges?limit=1000&cluster=false").await?;
+    let mut all = visit.call(axum::http::Method::GET, "/bridges?limit=1000", &serde_json::Value::Null).await?;
+    let mut elsewhere = Vec::new();
+    for bridge in items(&all["bridges"].take()) {
+        let node = bridge[NODE].as_str().filter(|node| *node != visit.console.app.node.name);
+        elsewhere.extend(node.map(String::from).zip(Bridge::from_json(bridge).ok()));
+    }
     let mut lanes = visit.list_all::<LanePage>("/lanes?limit=1000").await?;
     sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
     let matching = lanes.iter().filter(|lane| table.matches(&[&lane.queue, &lane.peer])).collect();
-    Ok(Page::new("Network", &Network { visit, cluster: &cluster, neighbors, lanes: table.page(matching), table }))
+    Ok(Page::new(
+        "Network",
+        &Network { visit, cluster: &cluster, elsewhere, neighbors, lanes: table.page(matching), table },
+    ))
 }
 
 fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane]) -> Vec<Neighbor<'a>> {

@@ -11,9 +11,12 @@ use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use askama::Template;
 use futures_util::future::join_all;
+use packhorse_api::Response;
 use packhorse_api::messages::Explanation;
-use packhorse_api::status::BlockedProducers;
+use packhorse_api::nodes::{NodePart, items, parts};
+use packhorse_api::status::{BlockedProducers, Status};
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
+use serde_json::Value;
 
 /// Maximum queues that are explained, and maximum alarms that are shown.
 const FINDINGS: usize = 10;
@@ -22,23 +25,42 @@ const FINDINGS: usize = 10;
 #[template(path = "overview.html")]
 struct Overview<'a> {
     status: ShardReport,
+    nodes: Vec<NodePart<'a>>,
+    /// The node, code and text of the alarms of other nodes.
+    other_alarms: Vec<[&'a str; 3]>,
     blocked: Vec<BlockedProducers>,
     survey: &'a Survey,
     stuck: Vec<(&'a SurveyedQueue, Explanation)>,
     charts: [Chart; 2],
     uptime_ms: u64,
+    is_complete: bool,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let console = &visit.console;
     let mut query = SurveyQuery::new(QueueFilter::Stuck, QueueOrder::Attention, FINDINGS);
     query.hides_temporary = !visit.is_admin;
-    let survey = console.survey(query, 0).await?;
+    let mut survey = visit.survey(query, 0).await?;
     let mut status = gathered(&console.app).await?;
     if !visit.is_admin {
         status.alarms.iter_mut().for_each(|alarm| alarm.text = crate::access::hide_temporary_names(&alarm.text));
         let addresses = status.blocked.iter_mut().filter_map(|cause| cause.address.as_mut());
         addresses.for_each(|address| *address = crate::access::hide_temporary_names(address));
+    }
+    let mut cluster = Value::Null;
+    if visit.is_cluster() {
+        cluster = visit.call(axum::http::Method::GET, "/status", &Value::Null).await?;
+        let sums = Status::from_json(&cluster).map_err(|_| Problem::unexpected_reply())?;
+        (status.queues, status.connections) = (sums.queues, sums.connections);
+        status.transactions.0.in_doubt = sums.transactions.in_doubt;
+        (survey.all.counters.depth, survey.all.counters.bytes) = (sums.totals.depth, sums.totals.bytes);
+    }
+    let (nodes, mut other_alarms) = (parts(&cluster), Vec::new());
+    for node in nodes.iter().skip(1) {
+        for alarm in items(&node.json["alarms"]).iter().take(FINDINGS) {
+            let [code, text] = ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
+            other_alarms.push([node.name, code, text]);
+        }
     }
     let explanations = join_all(survey.queues.iter().map(|queue| explain(visit, queue))).await;
     let stuck = survey.queues.iter().zip(explanations).filter_map(|(queue, why)| Some((queue, why?))).collect();
@@ -46,6 +68,9 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         blocked: crate::clients::blocked_producers(&status.blocked),
         status,
         survey: &survey,
+        is_complete: visit.unknown_nodes().is_empty(),
+        nodes,
+        other_alarms,
         stuck,
         charts: Chart::pair(&console.history.samples(None)),
         uptime_ms: console.app.node.started.elapsed().as_secs() * 1000,

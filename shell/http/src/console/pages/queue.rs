@@ -12,7 +12,8 @@ use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::clients::{Link, LinkPage};
 use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
-use packhorse_api::queues;
+use packhorse_api::nodes::{NodePart, parts};
+use packhorse_api::{Response, queues};
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
 use serde_json::{Map, Value};
 
@@ -43,6 +44,7 @@ struct Queue<'a> {
     queue: &'a SurveyedQueue,
     settings: Map<String, Value>,
     outage: Option<Alarm>,
+    nodes: Vec<NodePart<'a>>,
     why: Explanation,
     charts: [Chart; 2],
     links: List<Link>,
@@ -65,8 +67,9 @@ impl Queue<'_> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (console, query) = (&visit.console, &visit.query);
     let path = format!("/queues/{}", encode(query.get("name")));
-    let queues::Queue { name, settings, .. } = visit.get(&path).await?;
-    let survey = console.survey(SurveyQuery::new(QueueFilter::Named(name.clone()), QueueOrder::Name, 1), 0).await?;
+    let json = visit.call(axum::http::Method::GET, &path, &Value::Null).await?;
+    let queues::Queue { name, settings, .. } = Response::from_json(&json).map_err(|_| Problem::unexpected_reply())?;
+    let survey = visit.survey(SurveyQuery::new(QueueFilter::Named(name.clone()), QueueOrder::Name, 1), 0).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
     let queue = survey.queues.first().ok_or_else(deleted)?;
     let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
@@ -79,6 +82,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         queue,
         settings: settings.0,
         outage: outage(node),
+        nodes: parts(&json),
         why: why.unwrap_or_else(|problem| unexplained(&problem)),
         charts: Chart::pair(&console.history.samples(Some(queue.id))),
         links: visit.list::<LinkPage>(&url("/links", &[("queue", &name)])).await?,

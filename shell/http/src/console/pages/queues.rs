@@ -39,7 +39,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let mut query = SurveyQuery::new(QueueFilter::Containing(table.search.clone()), order, table.skip + ROWS);
     query.reverse = table.reverse;
     query.hides_temporary = !visit.is_admin;
-    let survey = visit.console.survey(query, table.skip).await?;
+    let survey = visit.survey(query, table.skip).await?;
     table.total = survey.matching;
     Ok(Page::new("Queues", &Queues { visit, table, queues: survey.queues }))
 }

@@ -17,7 +17,9 @@ struct Transactions<'a> {
 
 impl Transactions<'_> {
     fn empty_text(&self) -> &'static str {
-        let is_complete = self.branches.unavailable_nodes.is_none() && self.branches.other_nodes_error.is_none();
+        let is_complete = self.branches.unavailable_nodes.is_none()
+            && self.branches.other_nodes_error.is_none()
+            && self.visit.unknown_nodes().is_empty();
         if is_complete { "No branch is in doubt." } else { "No branch is in doubt on the nodes that answered." }
     }
 }

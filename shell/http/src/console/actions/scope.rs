@@ -1,0 +1,35 @@
+//! The choice between one node and all nodes of a cluster.
+
+use super::{Action, Input, Kind};
+use crate::console::form::{Fields, url};
+use crate::console::visit::Visit;
+use crate::nodes::Nodes;
+use crate::problem::Problem;
+use packhorse_api::nodes::{CLUSTER, NODE, parts};
+use serde_json::Value;
+
+pub(super) const FIELD: &str = "scope";
+const CHOICES: &[&str] = &["this node only", "all nodes"];
+
+/// Adds the choice to an action that has one, and applies it to the request.
+pub(super) async fn offer(visit: &Visit, name: &str, form: &Fields, action: &mut Action) -> Result<(), Problem> {
+    let has_choice = matches!(name.split('-').next(), Some("pause" | "resume" | "purge" | "delete" | "retry" | "move"))
+        && visit.query.get("sequence").is_empty();
+    if has_choice && !Nodes::list(&visit.console.app, &visit.principal).await?.is_alone() {
+        action.consequence += &format!(" This is node {}.", visit.console.app.node.name);
+        let hint = "Figures cover the whole cluster. On one node, the action affects only that node's part.";
+        action.inputs.push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
+        if form.get(FIELD) == CHOICES[1] {
+            action.request.1 = url(&action.request.1, &[(CLUSTER, "true")]);
+        }
+    }
+    Ok(())
+}
+
+/// Says which nodes have acted.
+pub(super) fn describe(answer: &Value) -> Option<String> {
+    match Vec::from_iter(parts(answer).iter().map(|node| node.name)) {
+        names if names.is_empty() => answer[NODE].as_str().map(|node| format!("on node {node}")),
+        names => Some(format!("on nodes {}", names.join(", "))),
+    }
+}

@@ -1,0 +1,162 @@
+//! Sends requests to other nodes (`docs/formats/management.md`).
+
+use super::answers::NodeAnswer;
+use crate::api::{App, ready};
+use crate::problem::Problem;
+use axum::http::Method;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use packhorse_access::{Access, Principal, Token};
+use packhorse_broker::{
+    Command, MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, NoResponse, Reply,
+};
+use packhorse_model::{ShardId, SortedSet};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+const READ_TIMEOUT_MS: u64 = 2_000;
+/// For requests that read messages.
+const SCAN_TIMEOUT_MS: u64 = 8_000;
+/// Above the longest wait for an operation, and below the time limit of a request.
+const CHANGE_TIMEOUT_MS: u64 = 25_000;
+/// How long a read waits for a node that did not answer the last one.
+const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Stands for the nodes that a joining node does not know yet.
+const UNNAMED: &str = "(others)";
+
+/// A request to the API.
+#[derive(Clone, Default)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    pub(super) uri: String,
+    pub(super) content_type: String,
+    pub(super) body: String,
+}
+
+/// The nodes that did not answer their last read.
+#[derive(Default)]
+pub(crate) struct SilentNodes(Mutex<SortedSet<String>>);
+
+impl SilentNodes {
+    fn lock(&self) -> MutexGuard<'_, SortedSet<String>> {
+        self.0.lock().expect("a panic ends the process")
+    }
+}
+
+/// The other nodes, as one user asks them.
+pub(crate) struct Nodes {
+    pub(super) app: Arc<App>,
+    principal: Principal,
+    others: Vec<String>,
+}
+
+impl Nodes {
+    pub(crate) async fn list(app: &Arc<App>, principal: &Principal) -> Result<Nodes, Problem> {
+        // A gateway that is embedded without the runtime gets no commands for clusters.
+        let others = if app.node.monitoring.get().is_none() || ready(app).is_err() {
+            Vec::new()
+        } else {
+            match app.ask(Command::Network(NetworkCommand::Management(ManagementCommand::Nodes))).await? {
+                Reply::Network(NetworkReply::Management(ManagementReply::Nodes { names, is_joining })) => {
+                    if is_joining { vec![UNNAMED.into()] } else { names }
+                }
+                other => return Err(crate::api::refusal(other)),
+            }
+        };
+        Ok(Nodes { app: Arc::clone(app), principal: principal.clone(), others })
+    }
+
+    pub(crate) fn is_alone(&self) -> bool {
+        self.others.is_empty()
+    }
+
+    pub(super) fn contains(&self, node: &str) -> bool {
+        node == self.app.node.name || self.others.iter().any(|other| other == node)
+    }
+
+    pub(super) fn choices(&self) -> String {
+        self.others.iter().fold(format!("one of the nodes {}", self.app.node.name), |all, node| all + ", " + node)
+    }
+
+    /// Returns the answer of this node, and then those of the others.
+    pub(super) async fn ask_all(&self, local: BoxFuture<'_, NodeAnswer>, call: &Call) -> Vec<NodeAnswer> {
+        join_all(Vec::from_iter([local].into_iter().chain(self.others.iter().map(|node| self.ask(node, call))))).await
+    }
+
+    /// Asks the other nodes whose names follow `after`.
+    pub(super) async fn ask_others(&self, after: &str, call: &Call) -> Vec<NodeAnswer> {
+        let later = self.others.iter().filter(|node| node.as_str() > after);
+        join_all(Vec::from_iter(later.map(|node| self.ask(node, call)))).await
+    }
+
+    pub(super) fn ask(&self, node: &str, call: &Call) -> BoxFuture<'static, NodeAnswer> {
+        let (app, node, is_read) = (Arc::clone(&self.app), node.to_owned(), call.method.is_safe());
+        let request = json!({
+            "method": call.method.as_str(), "uri": call.uri, "content_type": call.content_type, "body": call.body,
+            "node": app.node.name, "user": self.principal.user().map(|name| &**name),
+            "account": account_digest(&app.node.access(), &self.principal),
+        });
+        let timeout_ms = match () {
+            () if !is_read || super::parameter(&call.uri, "wait").is_some() => CHANGE_TIMEOUT_MS,
+            () if call.uri.contains("/messages") || call.uri.contains("/dead-letters") => SCAN_TIMEOUT_MS,
+            () => READ_TIMEOUT_MS,
+        };
+        let is_silent = is_read && app.node.silent.lock().contains(&node);
+        let wait = if is_silent { SILENT_TIMEOUT } else { Duration::from_millis(timeout_ms + 1000) };
+        // The task outlives a short wait, so that a slow node is waited for again once it has answered.
+        let task = tokio::spawn(exchange(app, node.clone(), timeout_ms, request.to_string().into()));
+        Box::pin(async move {
+            let result = tokio::time::timeout(wait, task).await.ok().and_then(Result::ok);
+            let why = match result.unwrap_or(Err(NoResponse::Unanswered)) {
+                Ok(payload) => match decode(&payload) {
+                    Some((status, body)) => return NodeAnswer { node, status, body }.with_qualified_ids(),
+                    None => "sent a response that cannot be read",
+                },
+                Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",
+                Err(NoResponse::Unreachable) => "is unreachable",
+                Err(NoResponse::Legacy) => "runs an older version and must be asked directly",
+                Err(NoResponse::Busy) => "has too many requests of other nodes",
+                Err(NoResponse::TooLarge) => &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node"),
+                Err(NoResponse::Unanswered) if is_read => "did not answer in time",
+                Err(NoResponse::Unanswered) => "did not answer in time, and may still carry out the request",
+            };
+            NodeAnswer::unavailable(&node, format!("node {node} {why}"))
+        })
+    }
+}
+
+async fn exchange(app: Arc<App>, node: String, timeout_ms: u64, payload: Bytes) -> Result<Bytes, NoResponse> {
+    let ask = ManagementCommand::Ask { node: node.clone(), timeout_ms, payload };
+    let result = match command(&app, ask, Duration::from_millis(timeout_ms + 1000)).await {
+        Some(ManagementReply::Response(result)) => result,
+        _ => Err(NoResponse::Unanswered),
+    };
+    if result == Err(NoResponse::Unanswered) {
+        app.node.silent.lock().insert(node);
+    } else {
+        app.node.silent.lock().remove(&node);
+    }
+    result
+}
+
+pub(super) async fn command(app: &App, command: ManagementCommand, timeout: Duration) -> Option<ManagementReply> {
+    match app.gateway.begin(ShardId(0), Command::Network(NetworkCommand::Management(command))).finish(timeout).await {
+        Ok(Reply::Network(NetworkReply::Management(reply))) => Some(reply),
+        _ => None,
+    }
+}
+
+fn decode(payload: &[u8]) -> Option<(u16, Value)> {
+    let (status, body) = payload.split_first_chunk()?;
+    Some((u16::from_be_bytes(*status), serde_json::from_slice(body).ok().filter(Value::is_object)?))
+}
+
+/// Identifies a user's role and credentials. Until a conflict is resolved, one name can mean different people on two nodes.
+pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<String> {
+    let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
+    let user = access.account(principal).ok()??;
+    let password = user.password.as_ref().map_or("", |password| &password.argon2id);
+    let tokens = String::from_iter(user.tokens.values().map(|token| hex(&token.digest)));
+    Some(hex(&Token::digest(&format!("{} {password} {tokens}", user.role))))
+}

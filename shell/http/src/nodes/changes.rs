@@ -1,0 +1,80 @@
+//! Requests that remove messages, or pause or resume a queue, on one node or on all.
+
+use super::answers::NodeAnswer;
+use super::calls::Call;
+use super::{names_sequence, parameter, segment, with_parameter};
+use crate::problem::Problem;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_model::Address;
+use serde_json::{Value, json};
+
+pub(super) fn on_this_node(answer: NodeAnswer) -> Response {
+    let note = "other nodes are asked only with --cluster or --node";
+    if answer.status == 404 { answer.with_note(note) } else { answer }.labeled().into_response()
+}
+
+/// Refuses a selection that would take other messages on each node, and makes a long purge answer in time.
+pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
+    let arguments: Value = serde_json::from_str(&call.body).unwrap_or_default();
+    if names_sequence(route, &call.uri) || !arguments["sequences"].is_null() || !arguments["limit"].is_null() {
+        let detail = "sequence numbers and a limit apply to one node; name it with --node instead of --cluster";
+        return Err(Problem::bad("invalid-argument", detail));
+    }
+    if route.ends_with("/messages") && parameter(&call.uri, "wait").is_none() {
+        call.uri = with_parameter(&call.uri, "wait", Some("20000"));
+    }
+    Ok(())
+}
+
+/// Reports each node's result, and fails unless every node has done its part or is doing it.
+pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
+    if answers.iter().all(|answer| !answer.is_ok() && answer.body == answers[0].body) {
+        return answers.swap_remove(0);
+    }
+    let (mut entries, mut errors, mut done, mut messages) = (Vec::new(), Vec::new(), Vec::new(), 0_u64);
+    for answer in &answers {
+        let outcome = match answer.status {
+            _ if answer.is_missing() => "unknown",
+            202 => "running",
+            200 if answer.body["state"].as_str().is_none_or(|state| state == "done") => "ok",
+            404 if lacks_subject(answer, call) => "absent",
+            _ => "failed",
+        };
+        let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
+        if matches!(outcome, "unknown" | "failed") {
+            entry["error"] = answer.error().into();
+            errors.push(answer.error());
+        } else {
+            done.push(answer.node.as_str());
+        }
+        messages = messages.saturating_add(answer.body["messages"].as_u64().unwrap_or(0));
+        entries.push(entry);
+    }
+    let mut combined = if errors.is_empty() {
+        let index = answers.iter().position(NodeAnswer::is_ok).unwrap_or(0);
+        let index = answers.iter().position(|answer| answer.status == 202).unwrap_or(index);
+        answers[index].clone().labeled()
+    } else {
+        let is_retryable = answers.iter().any(|answer| answer.status >= 500);
+        let status = if is_retryable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
+        let done = if done.is_empty() { "no node".into() } else { format!("{} only", done.join(", ")) };
+        let detail = format!("carried out on {done}; {}", errors.join("; "));
+        NodeAnswer::refusal("", Problem::new(status, "cluster-incomplete", detail))
+    };
+    combined.body[CLUSTER] = json!({ "complete": errors.is_empty(), NODES: entries });
+    if answers.iter().any(|answer| answer.body["messages"].is_u64()) {
+        combined.body[CLUSTER]["messages"] = messages.into();
+    }
+    combined
+}
+
+/// A move or a retry also gets 404 if its destination is missing, and has then left messages behind.
+fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
+    let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
+    let name = if let Ok(Address::Queue(name)) = Address::parse(&address) { name.to_string() } else { address };
+    call.method == Method::DELETE
+        || answer.body["code"] == "message-not-found"
+        || answer.detail() == format!("there is no queue \"{name}\"")
+}

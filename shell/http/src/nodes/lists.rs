@@ -1,0 +1,110 @@
+//! Combines the pages of several nodes.
+
+use super::answers::{NodeAnswer, cluster, failure, label, sum_copies};
+use super::calls::{Call, Nodes};
+use super::reach::List;
+use super::with_parameter;
+use crate::problem::Problem;
+use crate::request::Parameters;
+use futures_util::future::BoxFuture;
+use packhorse_api::nodes::{CLUSTER, items};
+use packhorse_model::{SortedMap, SortedSet};
+use serde_json::{Value, json};
+
+/// Merges by key. The result ends where the first page ends, because that node may have more from there on.
+pub(super) fn merge(mut answers: Vec<NodeAnswer>, list: List, figures: &[&str], limit: usize) -> NodeAnswer {
+    if let Some(refusal) = failure(&answers) {
+        return refusal;
+    }
+    let mut next = answers.iter().filter_map(|answer| answer.body["next"].as_str()).min().map(str::to_owned);
+    let (mut copies, count) = (SortedMap::<String, Vec<Option<Value>>>::new(), answers.len());
+    for (index, answer) in answers.iter_mut().enumerate() {
+        for item in answer.body[list.field].as_array_mut().into_iter().flatten() {
+            if let Some(key) = item[list.key].as_str().filter(|key| next.as_deref().is_none_or(|next| *key <= next)) {
+                let of_key = copies.entry(key.into()).or_insert_with(|| vec![None; count]);
+                of_key[index] = Some(item.take());
+            }
+        }
+    }
+    if copies.len() > limit {
+        next = copies.keys().nth(limit - 1).cloned();
+    }
+    let mut body = json!({ "next": next, CLUSTER: cluster(&answers, &[]) });
+    body[list.field] = copies.into_values().take(limit).map(|copies| sum_copies(&answers, copies, figures)).collect();
+    NodeAnswer { node: String::new(), status: 200, body }
+}
+
+/// Unites the names of the dead-letter queues.
+pub(super) fn unite(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
+    failure(&answers).unwrap_or_else(|| {
+        let names = answers.iter().flat_map(|answer| items(&answer.body["queues"])).filter_map(Value::as_str);
+        let mut cluster = cluster(&answers, &["queues"]);
+        cluster["queues"] = SortedSet::from_iter(names).iter().copied().collect();
+        answers[0].body[CLUSTER] = cluster;
+        answers.swap_remove(0)
+    })
+}
+
+/// Lists this node's items, and then those of the others by name. The cursor `AFTER@NODE` continues on another node.
+pub(super) async fn chain(
+    nodes: &Nodes,
+    local: BoxFuture<'_, NodeAnswer>,
+    call: &Call,
+    list: List,
+    query: &Parameters,
+) -> Result<NodeAnswer, Problem> {
+    let from = |after| Call { uri: with_parameter(&call.uri, "after", after), ..call.clone() };
+    let cursor = query.get("after").and_then(|after| after.split_once('@')).filter(|(_, node)| nodes.contains(node));
+    let first = match cursor {
+        Some((after, node)) => nodes.ask(node, &from(Some(after))).await,
+        None => local.await,
+    };
+    if first.is_unknown() && (cursor.is_none() || first.status == 400) {
+        return Ok(first);
+    }
+    let mut body = json!({ list.field: [], "next": null });
+    if first.is_ok() && cursor.is_none() {
+        body = first.body.clone();
+    }
+    // In the middle of one node's items, the other nodes have nothing to add.
+    let needs_others = query.given("after").is_none() || first.body["next"].is_null();
+    let mut answers = vec![first];
+    if needs_others {
+        answers.extend(nodes.ask_others(cursor.map_or("", |(_, node)| node), &from(None)).await);
+    }
+    if let Some(refusal) = failure(&answers).filter(|_| cursor.is_none()) {
+        return Ok(refusal);
+    }
+    let limit = if list.key.is_empty() { usize::MAX } else { query.limit()? };
+    let mut wide = cluster(&answers, &[]);
+    let (page, next, has_more) = concatenate(answers, &nodes.app.node.name, list, limit);
+    (wide[list.field], wide["next"]) = (page.into(), next.into());
+    if list.field == "transactions" {
+        (wide["more"], body["more"]) = (has_more.into(), (body["more"] == true).into());
+    }
+    body[CLUSTER] = wide;
+    Ok(NodeAnswer { node: String::new(), status: 200, body })
+}
+
+/// Returns a page, its cursor, and whether more items exist. Local transactions have no key, and so no cursor.
+fn concatenate(answers: Vec<NodeAnswer>, here: &str, list: List, limit: usize) -> (Vec<Value>, Option<String>, bool) {
+    let cursor = |after: &Value, node: &str| {
+        let (after, suffix) = (after.as_str()?, format!("@{node}"));
+        Some(if node == here || after.ends_with(&suffix) { after.into() } else { format!("{after}{suffix}") })
+    };
+    let (mut page, mut last) = (Vec::new(), None);
+    for NodeAnswer { node, mut body, .. } in answers {
+        for item in body[list.field].as_array_mut().into_iter().flatten() {
+            if page.len() == limit {
+                return (page, last, true);
+            }
+            last = cursor(&item[list.key], &node);
+            label(item, &node);
+            page.push(item.take());
+        }
+        if body["next"].is_string() || body["more"] == true {
+            return (page, cursor(&body["next"], &node), true);
+        }
+    }
+    (page, None, false)
+}

@@ -1,0 +1,79 @@
+//! Which routes extend to other nodes, and how.
+
+use axum::http::Method;
+
+/// How the answers of the nodes combine. Each of these routes can also be directed at one node.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Reach {
+    Status,
+    Explanation,
+    /// Something that all nodes have, with the statistics that a list shows for each node.
+    Sum(Figures),
+    /// A list of such things, in the order of their keys.
+    Merged(List, Figures),
+    /// The union of lists of names.
+    Names,
+    /// A list of things that each belong to one node, node after node.
+    Chained(List),
+    /// Something on one node, whose name is the same everywhere.
+    Anywhere,
+    /// Something whose id only its own node knows.
+    One,
+    /// Acts on one node, or on all if the request says so.
+    Change,
+}
+
+type Figures = &'static [&'static str];
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct List {
+    /// The field with the items.
+    pub(super) field: &'static str,
+    /// The field of an item that `after` refers to. Without one, a page cannot be shortened.
+    pub(super) key: &'static str,
+}
+
+const QUEUE: Figures = &["depth", "ready", "acquired", "scheduled", "moving", "bytes", "consumers", "paused"];
+const TOPIC: Figures = &["subscriptions", "published_total", "unrouted_total", "pending", "forwarding"];
+const SUBSCRIPTION: Figures = &["messages", "bytes", "consumers"];
+
+impl Reach {
+    pub(crate) fn of(method: &Method, route: &str) -> Option<Reach> {
+        let list = |field, key| List { field, key };
+        Some(match (method.as_str(), route.strip_prefix("/api/v1/")?) {
+            ("GET", "status") => Reach::Status,
+            ("GET", "queues") => Reach::Merged(list("queues", "name"), QUEUE),
+            ("GET", "topics") => Reach::Merged(list("topics", "name"), TOPIC),
+            ("GET", "subscriptions") => Reach::Merged(list("subscriptions", "queue"), SUBSCRIPTION),
+            ("GET", "queues/{name}") => Reach::Sum(QUEUE),
+            ("GET", "topics/{name}") => Reach::Sum(TOPIC),
+            ("GET", "subscriptions/{name}") => Reach::Sum(SUBSCRIPTION),
+            ("GET", "queues/{name}/explain") => Reach::Explanation,
+            ("GET", "dead-letters") => Reach::Names,
+            ("GET", "queues/{name}/dead-letters") => Reach::Chained(list("groups", "")),
+            ("GET", "queues/{name}/messages") => Reach::Chained(list("messages", "sequence")),
+            ("GET", "connections") => Reach::Chained(list("connections", "id")),
+            ("GET", "sessions") => Reach::Chained(list("sessions", "id")),
+            ("GET", "links") => Reach::Chained(list("links", "id")),
+            ("GET", "bridges") => Reach::Chained(list("bridges", "name")),
+            ("GET", "operations") => Reach::Chained(list("operations", "")),
+            ("GET", "transactions") => Reach::Chained(list("transactions", "xid")),
+            ("GET", "bridges/{bridge}") => Reach::Anywhere,
+            ("GET", "queues/{name}/messages/{sequence}" | "queues/{name}/messages/{sequence}/explain") => {
+                Reach::Anywhere
+            }
+            ("GET" | "POST", route) if route.starts_with("transactions/") => Reach::Anywhere,
+            ("GET" | "DELETE", "connections/{id}" | "sessions/{id}" | "links/{id}" | "operations/{id}") => Reach::One,
+            ("GET", "lanes" | "lanes/{id}") => Reach::One,
+            ("POST", "bridges/{bridge}/start" | "bridges/{bridge}/stop") => Reach::One,
+            ("DELETE", "queues/{name}" | "topics/{name}" | "subscriptions/{name}") => Reach::Change,
+            ("DELETE", "queues/{name}/messages" | "queues/{name}/messages/{sequence}") => Reach::Change,
+            ("POST", route) => match route.strip_prefix("queues/{name}/")? {
+                "pause" | "resume" | "messages/{sequence}/retry" => Reach::Change,
+                "messages/move" | "messages/retry" | "messages/delete" => Reach::Change,
+                _ => return None,
+            },
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Runs the requests of other nodes, under this node's access rules.
+
+use super::calls::{account_digest, command};
+use super::{parameter, survey, with_parameter};
+use crate::access::login::ConsoleUser;
+use crate::api::App;
+use crate::problem::Problem;
+use axum::Router;
+use axum::http::{Request, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use packhorse_access::{Access, Principal};
+use packhorse_broker::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Marks a request that the named node has passed on. No peer can set an extension.
+#[derive(Clone)]
+pub(crate) struct FromNode(pub(crate) String);
+
+/// Serves until the server stops.
+pub(crate) async fn serve(app: Arc<App>, api: Router) {
+    while app.node.monitoring.get().is_some() {
+        match command(&app, ManagementCommand::Accept, Duration::MAX).await {
+            Some(ManagementReply::Request(number, payload)) => {
+                tokio::spawn(respond(Arc::clone(&app), api.clone(), number, payload));
+            }
+            _ => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+async fn respond(app: Arc<App>, api: Router, number: u64, payload: Bytes) {
+    let request: Value = serde_json::from_slice(&payload).unwrap_or_default();
+    let mut uri = request["uri"].as_str().unwrap_or_default().to_owned();
+    let response = loop {
+        let response = encode(run(&app, &api, &request, &uri).await.into_response()).await;
+        if response.len() <= MAX_MANAGEMENT_BYTES {
+            break response;
+        }
+        // A shorter page still says where the next one begins.
+        let default = if uri.split('?').next().is_some_and(|path| path.ends_with("/messages")) { 100 } else { 1 };
+        let limit = parameter(&uri, "limit").and_then(|limit| limit.parse().ok()).unwrap_or(default).min(1000_usize);
+        if limit <= 1 || request["method"] != "GET" {
+            let detail = format!(
+                "the response has {} bytes, and the limit between nodes is {MAX_MANAGEMENT_BYTES}; ask node {} directly",
+                response.len(),
+                app.node.name
+            );
+            break encode(Problem::unavailable("response-too-large", detail).into_response()).await;
+        }
+        uri = with_parameter(&uri, "limit", Some(&(limit / 8).max(1).to_string()));
+    };
+    command(&app, ManagementCommand::Respond(number, response.into()), Duration::ZERO).await;
+}
+
+async fn encode(response: Response) -> Vec<u8> {
+    let status = response.status().as_u16().to_be_bytes();
+    [&status[..], &axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default()].concat()
+}
+
+async fn run(app: &App, api: &Router, request: &Value, uri: &str) -> Result<Response, Problem> {
+    // The status of a node that is still recovering has only zeros.
+    crate::api::ready(app)?;
+    let text = |field| request[field].as_str().unwrap_or_default();
+    let principal = identify(&app.node.access(), request)?;
+    if uri.starts_with(survey::PATH) {
+        return survey::answer(app, &principal, uri).await;
+    }
+    let request = Request::builder()
+        .method(text("method"))
+        .uri(uri)
+        .header(header::CONTENT_TYPE, text("content_type"))
+        .extension(FromNode(text("node").into()))
+        .extension(ConsoleUser(principal))
+        .body(text("body").to_owned())
+        .map_err(|error| Problem::bad("invalid-request", error.to_string()))?;
+    let Ok(response) = TowerToHyperService::new(api.clone()).call(request).await;
+    Ok(response)
+}
+
+/// Accepts only a caller who could log in here in the same way.
+fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
+    let is_same = |user: &Principal| account_digest(access, user).as_deref() == request["account"].as_str();
+    let detail = match request["user"].as_str() {
+        None if access.is_open() => return Ok(Principal::Guest(None)),
+        None => "that node requires a login".into(),
+        Some(name) if let Some(user) = access.principal(name).filter(is_same) => return Ok(user),
+        Some(name) => format!("user {name:?} is missing or different on that node; see `packhorse cluster catalog`"),
+    };
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
+}
