@@ -2,11 +2,11 @@
 
 use crate::End;
 use crate::address::QueueSettings;
-use crate::clients;
 use crate::credentials::UserLogin;
 use crate::endpoint::queue_address;
 use crate::server::{Config, Serve};
 use crate::tls::TlsFiles;
+use crate::{clients, nodes};
 use clap::builder::BoolishValueParser;
 use clap::{Args, Parser, Subcommand};
 use packhorse_runtime::{parse_millis, parse_size};
@@ -28,6 +28,7 @@ pub(crate) enum Verb {
     /// Run the broker
     Serve(Serve),
     /// Show the broker's statistics and alarms
+    #[command(arg = nodes::node_flag())]
     Status(Online),
     /// Manage queues, and browse, move, retry, export and import their messages
     #[command(subcommand)]
@@ -153,6 +154,7 @@ pub(crate) enum Verb {
 #[derive(Subcommand)]
 pub(crate) enum Queue {
     /// List queues
+    #[command(arg = nodes::node_flag())]
     List {
         /// List at most N entries, from 1 to 1000
         #[arg(long, value_name = "N")]
@@ -164,6 +166,7 @@ pub(crate) enum Queue {
         online: Online,
     },
     /// Show the statistics and settings of a queue
+    #[command(arg = nodes::node_flag())]
     Show {
         /// Name or address of the queue
         name: String,
@@ -183,6 +186,7 @@ pub(crate) enum Queue {
     #[command(alias = "set")]
     Update(crate::address::Update),
     /// Delete a queue
+    #[command(args = nodes::flags())]
     Delete {
         /// Name or address of the queue
         name: String,
@@ -199,6 +203,7 @@ pub(crate) enum Queue {
         online: Online,
     },
     /// Remove all messages that no consumer or transaction holds
+    #[command(args = nodes::flags())]
     Purge {
         /// Name or address of the queue
         name: String,
@@ -225,6 +230,7 @@ pub(crate) enum Queue {
 #[derive(Subcommand)]
 pub(crate) enum Tx {
     /// List active, in-doubt and heuristically completed XA branches
+    #[command(arg = nodes::node_flag())]
     List {
         /// Comma-separated states to list, such as in-doubt, heuristic, prepared or idle
         #[arg(long, value_name = "STATES", conflicts_with = "local")]
@@ -328,6 +334,8 @@ pub(crate) struct Online {
     /// The URL of a database whose users do so.
     #[arg(skip)]
     pub(crate) store: Option<String>,
+    #[command(flatten)]
+    pub(crate) scope: nodes::Scope,
     /// Print the JSON response of the API unchanged
     #[arg(long)]
     pub(crate) json: bool,

@@ -1,11 +1,11 @@
 //! The commands `connection`, `session` and `link`.
 
-use crate::CommandResult;
 use crate::cli::Online;
-use crate::http::{Answer, Method, encode, get, get_pages, query, request};
+use crate::http::{Answer, Method, encode, get, get_node_pages, query, request};
 use crate::output::escape;
-use crate::table::{Table, print_fields};
+use crate::table::print_fields;
 use crate::tx::age;
+use crate::{CommandResult, nodes};
 use clap::{Args, Subcommand};
 use packhorse_api::clients::{BlockedState, Client, Connection, Link, Session};
 use packhorse_api::{Page, Response, field};
@@ -14,6 +14,7 @@ use packhorse_api::{Page, Response, field};
 #[derive(Subcommand)]
 pub(crate) enum Verb<F: Args> {
     /// List those that are open
+    #[command(arg = nodes::node_flag())]
     List {
         #[command(flatten)]
         filters: F,
@@ -33,6 +34,7 @@ pub(crate) enum Verb<F: Args> {
         online: Online,
     },
     /// Show all details of one
+    #[command(arg = nodes::node_flag())]
     Show {
         /// ID from the list
         id: String,
@@ -40,6 +42,7 @@ pub(crate) enum Verb<F: Args> {
         online: Online,
     },
     /// Close one; its unacknowledged messages return to their queues
+    #[command(arg = nodes::node_flag())]
     Close {
         /// ID from the list
         id: String,
@@ -133,10 +136,10 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(verb: &Verb<F>, queue: fn(&F
             let filters =
                 [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", queue(filters))];
             let mut rows = Vec::new();
-            get_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
+            let nodes = get_node_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
                 rows.extend(page.into_items().iter().map(Resource::row));
             })?;
-            Table::blocked_first(P::Item::HEADINGS, rows).print_unless_json(online)
+            nodes.table(P::Item::HEADINGS, rows).print_unless_json(online)
         }
         Verb::Show { id, online } => get(online, &format!("{path}/{}", encode(id)), |item: Answer<P::Item>| {
             print_fields("ID", P::Item::ID_FIELD, &item.json);

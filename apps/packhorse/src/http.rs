@@ -3,6 +3,7 @@
 use crate::cli::Online;
 use crate::credentials::ADVICE;
 use crate::endpoint::Endpoint;
+use crate::nodes::{self, NodeColumn};
 use crate::{CommandResult, End, fail, output, tls};
 use packhorse_access::Policy;
 use packhorse_api::problem::Problem;
@@ -66,6 +67,12 @@ impl<T> Deref for Answer<T> {
 pub(crate) type Reply = Answer<()>;
 
 impl Reply {
+    /// Puts the cluster's statistics and lists in place of the node's.
+    pub(crate) fn widened(mut self) -> Reply {
+        packhorse_api::nodes::widen(&mut self.json);
+        self
+    }
+
     pub(crate) fn decode<T: Response>(self) -> Result<Answer<T>, End> {
         let body = T::from_json(&self.json).map_err(unexpected)?;
         Ok(Answer { status: self.status, json: self.json, body })
@@ -91,8 +98,20 @@ pub(crate) fn get_pages<P: Page>(
     filters: &[(&str, Option<&str>)],
     limit: Option<u32>,
     after: Option<&str>,
-    mut show: impl FnMut(P),
+    show: impl FnMut(P),
 ) -> CommandResult {
+    get_node_pages(online, path, filters, limit, after, show).map(drop)
+}
+
+/// Like [`get_pages`], and returns what the pages say about the nodes of a cluster.
+pub(crate) fn get_node_pages<P: Page>(
+    online: &Online,
+    path: &str,
+    filters: &[(&str, Option<&str>)],
+    limit: Option<u32>,
+    after: Option<&str>,
+    mut show: impl FnMut(P),
+) -> Result<NodeColumn, End> {
     let mut visit = |reply: Reply| {
         let page = reply.decode::<P>()?.body;
         let next = page.next().map(Into::into);
@@ -110,15 +129,18 @@ fn visit_pages(
     limit: Option<u32>,
     after: Option<&str>,
     visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
-) -> CommandResult {
+) -> Result<NodeColumn, End> {
+    let mut column = NodeColumn::default();
     let size = limit.or((!online.json).then_some(MAX_PAGE)).map(|size| size.to_string());
     let mut after = after.map(str::to_string);
     loop {
         let query = query(&[filters, &[("limit", size.as_deref()), ("after", after.as_deref())]].concat());
-        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else { return Ok(()) };
+        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else { return Ok(column) };
+        let reply = reply.widened();
+        column.add_page(&reply.json);
         after = visit(reply)?;
         if limit.is_some() || after.is_none() {
-            return Ok(());
+            return Ok(column);
         }
     }
 }
@@ -132,6 +154,21 @@ pub(crate) fn request<T: Response>(
     show: impl FnOnce(Answer<T>),
 ) -> CommandResult {
     fetch(online, &method, path, body)?.map_or(Ok(()), |reply| reply.decode().map(show))
+}
+
+/// Like [`request`], for a change that says on which nodes it was made.
+pub(crate) fn change<T: Response>(
+    online: &Online,
+    method: Method,
+    path: &str,
+    body: &str,
+    show: impl FnOnce(Answer<T>),
+) -> CommandResult {
+    let Some(reply) = fetch(online, &method, path, body)? else { return Ok(()) };
+    let json = reply.json.clone();
+    show(reply.widened().decode()?);
+    nodes::print_reach(&json);
+    Ok(())
 }
 
 /// Sends a request. With `--json` it prints the response body and returns none.
@@ -242,9 +279,18 @@ pub(crate) fn exchange(
     body: &str,
     timeout: Duration,
 ) -> Result<(u16, Vec<u8>), End> {
-    send(online, method, path, body, Some(timeout), |response| {
+    let (status, bytes) = send(online, method, &online.scope.apply(path), body, Some(timeout), |response| {
         Ok((response.status().as_u16(), response.into_body().into_with_config().read_to_vec()?))
-    })
+    })?;
+    // A change that has missed a node has still been made on the others.
+    if status >= 400
+        && !online.json
+        && let Ok(json) = serde_json::from_slice::<Value>(&bytes)
+        && json["code"] == "cluster-incomplete"
+    {
+        nodes::print_reach(&json);
+    }
+    Ok((status, bytes))
 }
 
 fn send<T>(

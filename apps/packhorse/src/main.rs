@@ -22,6 +22,7 @@ mod input;
 mod journal;
 mod messages;
 mod network;
+mod nodes;
 mod online;
 mod operation;
 #[cfg(feature = "planted")]

@@ -5,23 +5,27 @@ mod edit;
 mod transfer;
 
 use crate::cli::Online;
-use crate::http::{Answer, Method, body, encode, get, request};
+use crate::http::{Answer, Method, body, change, encode, fetch, get};
 use crate::online::queue_path;
 use crate::output::escape;
-use crate::{CommandResult, operation};
+use crate::{CommandResult, nodes, operation};
 use clap::{Args, Subcommand};
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
+use packhorse_api::nodes::{CLUSTER, NODE, split_id};
 use packhorse_api::queues::{Paused, Removed};
 
 /// The part of `packhorse queue` that works on messages.
 #[derive(Subcommand)]
 pub(crate) enum QueueVerb {
     /// Say why a queue is not moving, and what would move it
+    #[command(arg = nodes::node_flag())]
     Explain(Queue),
     /// List messages without consuming or changing them
     #[command(alias = "peek")]
+    #[command(arg = nodes::node_flag())]
     Browse(browse::Browse),
     /// List the messages whose body contains a text, in any case
+    #[command(arg = nodes::node_flag())]
     Search {
         #[command(flatten)]
         browse: browse::Browse,
@@ -31,10 +35,13 @@ pub(crate) enum QueueVerb {
     },
     /// List unacknowledged messages, with who holds them and for how long
     #[command(alias = "unacknowledged")]
+    #[command(arg = nodes::node_flag())]
     Unacked(browse::Browse),
     /// Count the dead letters in a queue by reason and origin
+    #[command(arg = nodes::node_flag())]
     DeadLetters(Queue),
     /// Move ready messages to the end of another queue
+    #[command(args = nodes::flags())]
     Move {
         #[command(flatten)]
         bulk: Bulk,
@@ -42,6 +49,7 @@ pub(crate) enum QueueVerb {
         to: String,
     },
     /// Return dead letters to the queues that they came from
+    #[command(args = nodes::flags())]
     Retry {
         #[command(flatten)]
         bulk: Bulk,
@@ -50,9 +58,11 @@ pub(crate) enum QueueVerb {
         to: Option<String>,
     },
     /// Stop delivering from a queue, also after a restart; producers can still send
+    #[command(args = nodes::flags())]
     Pause(Queue),
     /// Resume a paused queue
     #[command(alias = "unpause")]
+    #[command(args = nodes::flags())]
     Resume(Queue),
     #[command(flatten)]
     Transfer(transfer::Verb),
@@ -61,12 +71,15 @@ pub(crate) enum QueueVerb {
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// Say where a message is, why it is not delivered, and what would move it
+    #[command(arg = nodes::node_flag())]
     Explain(Message),
     /// Show a message with its properties and body, without consuming it
     #[command(alias = "get")]
+    #[command(arg = nodes::node_flag())]
     Show(Message),
     /// Delete messages by sequence number, by message id or by a filter
     #[command(alias = "remove")]
+    #[command(args = nodes::flags())]
     Delete {
         #[command(flatten)]
         bulk: Bulk,
@@ -80,6 +93,7 @@ pub(crate) enum Verb {
     },
     /// Return one dead letter to the queue that it came from, optionally edited
     #[command(alias = "edit")]
+    #[command(args = nodes::flags())]
     Retry(edit::Retry),
     #[command(flatten)]
     Transfer(transfer::Verb),
@@ -146,7 +160,8 @@ fn not_empty(text: &str) -> Result<String, &'static str> {
 
 pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
     match verb {
-        QueueVerb::Explain(queue) => get(&queue.online, &queue.path("explain"), browse::print_explanation),
+        QueueVerb::Explain(queue) => fetch(&queue.online, &Method::GET, &queue.path("explain"), "")?
+            .map_or(Ok(()), |reply| reply.widened().decode().map(browse::print_explanation)),
         QueueVerb::Browse(browse) => browse.run(),
         QueueVerb::Search { mut browse, text } => {
             browse.filter.search = Some(text);
@@ -171,8 +186,8 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
         Verb::Show(message) => get(&message.queue.online, &message.path(), browse::print_message),
         Verb::Delete { bulk, mut messages, .. } if messages.len() == 1 => {
             let message = Message { queue: bulk.queue, message: messages.remove(0) };
-            request(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
-                outln!("1 message deleted from {}", escape(&removed.name));
+            change(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
+                outln!("{} deleted from {}", operation::count(removed.messages), escape(&removed.name));
             })
         }
         Verb::Delete { mut bulk, messages, all } => {
@@ -190,7 +205,8 @@ impl Queue {
     }
 
     fn change(&self, action: &str, done: &str) -> CommandResult {
-        request(&self.online, Method::POST, &self.path(action), "{}", |queue: Answer<Paused>| {
+        nodes::Scope::require_support(&self.online)?;
+        change(&self.online, Method::POST, &self.path(action), "{}", |queue: Answer<Paused>| {
             outln!("queue {} {done}", escape(&queue.name))
         })
     }
@@ -199,7 +215,8 @@ impl Queue {
 impl Message {
     fn path(&self) -> String {
         // The prefix keeps an id such as `export` from naming another route.
-        let is_plain = self.message.parse::<u64>().is_ok() || self.message.starts_with("id=");
+        let is_plain =
+            self.message.parse::<u64>().is_ok() || self.message.starts_with("id=") || split_id(&self.message).is_some();
         self.queue.path(&format!("messages/{}{}", if is_plain { "" } else { "id=" }, encode(&self.message)))
     }
 }
@@ -220,9 +237,16 @@ impl Bulk {
         let arguments =
             BulkArguments { to, state, selector, search, reason, origin, sequences, limit: self.limit, all };
         let (online, path) = (&self.queue.online, self.queue.path(&format!("messages/{action}")));
-        let mut operation = operation::begin(online, Method::POST, &path, &body(&arguments))?.decode()?;
+        let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
+        if reply.json[CLUSTER].is_object() {
+            return nodes::conclude(online, reply.json, !self.no_wait);
+        }
+        let (node, mut operation) = (reply.json.get(NODE).cloned(), reply.decode()?);
         if !self.no_wait {
             operation = operation::follow(online, operation, &mut operation::Meter::new())?;
+        }
+        if let Some(node) = node {
+            operation.json[NODE] = node;
         }
         operation::conclude(online, &operation)
     }

@@ -6,8 +6,8 @@ pub(crate) mod lane;
 
 use crate::CommandResult;
 use crate::cli::Online;
-use crate::http::get_pages;
-use crate::table::Table;
+use crate::http::get_node_pages;
+
 use clap::Args;
 use packhorse_api::Page;
 use packhorse_api::network::Progress;
@@ -37,11 +37,11 @@ impl Paging {
         headings: &[&str],
         row: fn(&P::Item) -> Vec<String>,
     ) -> CommandResult {
-        let mut table = Table::new(headings);
-        get_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
-            page.into_items().iter().for_each(|item| table.row(row(item)));
+        let mut rows = Vec::new();
+        let nodes = get_node_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
+            rows.extend(page.into_items().iter().map(|item| (row(item), None)));
         })?;
-        table.print_unless_json(&self.online)
+        nodes.table(headings, rows).print_unless_json(&self.online)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Verbs that speak HTTP to a running broker, and the screens they show.
 
 use crate::cli::Online;
-use crate::http::{Answer, Method, encode, get, get_pages, query, request, text};
+use crate::http::{Answer, Method, change, encode, get, get_node_pages, query, text};
 use crate::operation::count;
 use crate::output::escape;
 use crate::table::{Table, entries};
-use crate::{CommandResult, operation};
+use crate::{CommandResult, nodes, operation};
+use packhorse_api::nodes::{CLUSTER, NODE};
 use packhorse_api::operations::Operation;
 use packhorse_api::queues::{Counts, Queue, QueuePage, Removed};
 use packhorse_api::status::Status;
@@ -52,13 +53,14 @@ pub(crate) fn status(online: &Online) -> CommandResult {
             table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
         }
         table.print();
+        nodes::print_status(&status.json);
     })
 }
 
 pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
     let header = ["QUEUE", "READY", "ACQUIRED", "DEPTH", "BYTES", "CONSUMERS", "ENQUEUED", "ACKNOWLEDGED"];
     let mut rows = Vec::new();
-    get_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
+    let nodes = get_node_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
         for Queue { name, counts, .. } in page.queues {
             let Counts { ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total, .. } = counts;
             let blocked = (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
@@ -68,7 +70,7 @@ pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Onlin
             ));
         }
     })?;
-    Table::blocked_first(&header, rows).print_unless_json(online)
+    nodes.table(&header, rows).print_unless_json(online)
 }
 
 fn blocked_producers(count: u64) -> String {
@@ -83,22 +85,24 @@ fn show(queue: Answer<Queue>) {
     let mut table = Table::new(&["QUEUE", &queue.name]);
     for (name, value) in entries(&queue.json) {
         match value {
+            _ if name == CLUSTER => {}
             Value::Object(settings) => {
                 for (key, value) in settings {
                     table.row([format!("{name}.{key}"), value.to_string()]);
                 }
             }
             _ if name == field!(Queue.name) => {}
-            _ => table.row([name.clone(), text(value)]),
+            _ => table.row([name.clone(), nodes::field_text(&queue.json, name).unwrap_or_else(|| text(value))]),
         }
     }
     table.print();
+    nodes::print_figures(&queue.json, &[]);
 }
 
 /// `audit` is the query from [`forced`].
 pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandResult {
     let path = queue_path(name) + audit;
-    request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
+    change(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
         let name = escape(&answer.name);
         outln!("queue {name} deleted with {}", count(answer.messages));
     })
@@ -107,17 +111,25 @@ pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandR
 pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
     let path = queue_path(name) + "/messages" + audit;
     let reply = operation::begin(online, Method::DELETE, &path, "")?;
-    let answer: Answer<Removed> = if reply.status == 202 {
+    if reply.json[CLUSTER].is_object() {
+        return nodes::conclude(online, reply.json, true);
+    }
+    let node = reply.json.get(NODE).cloned();
+    let mut answer: Answer<Removed> = if reply.status == 202 {
         let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
         let body = Removed { name: done.queue, messages: done.messages };
         Answer { status: 200, json: to_json(&body), body }
     } else {
         reply.decode()?
     };
+    if let Some(node) = node {
+        answer.json[NODE] = node;
+    }
     if online.json {
         outln!("{}", answer.json);
     } else {
         outln!("{} of queue {} removed", count(answer.messages), escape(&answer.name));
+        nodes::print_reach(&answer.json);
     }
     Ok(())
 }

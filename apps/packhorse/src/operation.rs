@@ -1,7 +1,7 @@
 //! `packhorse operation`, and how other commands start, follow and cancel a long operation.
 
 use crate::cli::Online;
-use crate::http::{Answer, Method, Reply, call, get, request};
+use crate::http::{Answer, Method, Reply, call, encode, fetch, request};
 use crate::output::escape;
 use crate::table::Table;
 use crate::{CommandResult, End};
@@ -35,23 +35,32 @@ pub(crate) enum Verb {
 
 #[derive(Args)]
 pub(crate) struct Target {
-    /// ID of the operation
-    id: u64,
+    /// ID of the operation, such as 7, or 7@b on another node
+    #[arg(value_parser = parse_id)]
+    id: String,
     #[command(flatten)]
     online: Online,
+}
+
+fn parse_id(text: &str) -> Result<String, std::num::ParseIntError> {
+    text.split_once('@').map_or(text, |(number, _)| number).parse::<u64>().map(|_| text.into())
+}
+
+fn path(id: &str) -> String {
+    format!("/api/v1/operations/{}", encode(id))
 }
 
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (method, Target { id, online }) = match verb {
         Verb::List(online) => {
-            return get(online, "/api/v1/operations", |list: Answer<OperationList>| print(&list.operations));
+            let Some(reply) = fetch(online, &Method::GET, "/api/v1/operations", "")? else { return Ok(()) };
+            crate::nodes::NodeColumn::default().add_page(&reply.json);
+            return reply.widened().decode().map(|list: Answer<OperationList>| print(&list.operations));
         }
         Verb::Show(target) => (Method::GET, target),
         Verb::Cancel(target) => (Method::DELETE, target),
     };
-    request(online, method, &format!("/api/v1/operations/{id}"), "", |operation: Answer<Operation>| {
-        print(&[operation.body])
-    })
+    request(online, method, &path(id), "", |operation: Answer<Operation>| print(&[operation.body]))
 }
 
 fn print(operations: &[Operation]) {
@@ -86,7 +95,7 @@ pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> 
 
 /// Follows an operation, and fails unless it does all its work.
 pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
-    let operation = call_shielded(online, Method::GET, &format!("/api/v1/operations/{id}"), "")?.decode()?;
+    let operation = call_shielded(online, Method::GET, &path(id), "")?.decode()?;
     let Answer { json, body: operation, .. } = follow(online, operation, &mut Meter::new())?;
     if operation.state == OperationState::Done {
         return Ok(operation);
@@ -108,7 +117,7 @@ pub(crate) fn follow(
         let (id, Operation { scanned, total, .. }) = (escape(&operation.id), &*operation);
         meter.show(|| format!("operation {id}: {scanned} of {total} scanned, {}", summary(&operation)));
         let method = if is_interrupted() { Method::DELETE } else { Method::GET };
-        operation = call_shielded(online, method, &format!("/api/v1/operations/{id}?wait=100"), "")?.decode()?;
+        operation = call_shielded(online, method, &(path(&operation.id) + "?wait=100"), "")?.decode()?;
     }
     Ok(operation)
 }
@@ -120,6 +129,9 @@ pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> Comman
         _ if online.json => outln!("{}", operation.json),
         OperationState::Running => outln!("operation {id} is running; see `packhorse operation show {id}`"),
         _ => outln!("{}", summary(operation)),
+    }
+    if !online.json {
+        crate::nodes::print_reach(&operation.json);
     }
     match operation.state {
         OperationState::Failed => {

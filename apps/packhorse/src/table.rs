@@ -1,9 +1,10 @@
 //! Borderless tables. Every cell is escaped, and columns of numbers are right-aligned.
 
-use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::text;
 use crate::output::{self, escape};
+use crate::{CommandResult, nodes};
+use packhorse_api::nodes::CLUSTER;
 use serde_json::Value;
 use tabled::builder::Builder;
 use tabled::settings::object::Columns;
@@ -43,10 +44,11 @@ impl<T: Cell> Cell for Option<T> {
 /// Prints every field of an object, also those that this version does not know. The field `key` is the heading's value.
 pub(crate) fn print_fields(heading: &str, key: &str, object: &Value) {
     let mut table = Table::new(&[heading, &text(&object[key])]);
-    for (field, value) in entries(object).filter(|(field, _)| *field != key) {
-        table.row(cells![field, (!value.is_null()).then(|| text(value))]);
+    for (field, _) in entries(object).filter(|(field, _)| *field != key && *field != CLUSTER) {
+        table.row(cells![field, nodes::field_text(object, field)]);
     }
     table.print();
+    nodes::print_figures(object, &[]);
 }
 
 /// Returns the fields of an object in alphabetical order, and nothing for any other value.

@@ -1,12 +1,12 @@
 //! `packhorse topic` and `packhorse subscription`.
 
-use crate::CommandResult;
 use crate::cli::Online;
-use crate::http::{Answer, Method, body, encode, get, query, request};
+use crate::http::{Answer, Method, body, change, encode, get, query, request};
 use crate::network::Paging;
 use crate::operation::count;
 use crate::output::escape;
 use crate::table::print_fields;
+use crate::{CommandResult, nodes};
 use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::queues::Removed;
@@ -19,12 +19,15 @@ const SUBSCRIPTION_HEADINGS: [&str; 8] =
 #[derive(Subcommand)]
 pub(crate) enum TopicVerb {
     /// List topics
+    #[command(arg = nodes::node_flag())]
     List(Paging),
     /// Show the statistics of a topic
+    #[command(arg = nodes::node_flag())]
     Show(Topic),
     /// Create a topic
     Create(Topic),
     /// Delete a topic and the subscriptions that name it
+    #[command(args = nodes::flags())]
     Delete {
         #[command(flatten)]
         topic: Topic,
@@ -51,6 +54,7 @@ impl Topic {
 #[derive(Subcommand)]
 pub(crate) enum SubscriptionVerb {
     /// List subscriptions and their backlogs
+    #[command(arg = nodes::node_flag())]
     List {
         /// List only those that get the messages of this topic
         #[arg(long, value_name = "NAME")]
@@ -59,6 +63,7 @@ pub(crate) enum SubscriptionVerb {
         list: Paging,
     },
     /// Show the definition and backlog of a subscription
+    #[command(arg = nodes::node_flag())]
     Show(Subscription),
     /// Create a durable subscription, which keeps messages until its consumer connects
     Create {
@@ -78,6 +83,7 @@ pub(crate) enum SubscriptionVerb {
         no_local: bool,
     },
     /// Delete a subscription
+    #[command(args = nodes::flags())]
     Delete {
         #[command(flatten)]
         subscription: Subscription,
@@ -161,7 +167,7 @@ fn creation(status: u16) -> &'static str {
 
 fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResult {
     let path = path + &query(&[("force", force.then_some("true"))]);
-    request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
+    change(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
         outln!("{noun} {} deleted with {}", escape(&answer.name), count(answer.messages));
     })
 }

@@ -3,7 +3,7 @@
 mod prepare;
 
 use crate::cli::{Decision, Online, Tx};
-use crate::http::{Answer, Method, body, encode, get, get_pages, query, request};
+use crate::http::{Answer, Method, body, encode, get, get_node_pages, query, request};
 use crate::online::operator;
 use crate::output::escape;
 use crate::table::{Cell, Table};
@@ -37,14 +37,14 @@ fn path(xid: &str, rest: &str) -> String {
 
 fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
     let name = if local { "TRANSACTION" } else { "XID" };
-    let mut table = Table::new(&[name, "STATE", "AGE", "CLIENT", "ADDS", "REMOVES", "DECIDED BY"]);
+    let (header, mut rows) = ([name, "STATE", "AGE", "CLIENT", "ADDS", "REMOVES", "DECIDED BY"], Vec::new());
     let state = state.map(str::to_ascii_lowercase);
     let filters = [("kind", local.then_some("local")), ("state", state.as_deref())];
     let (mut next, mut more) = (None, false);
-    get_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
+    let nodes = get_node_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
         for tx in page.transactions {
             let (name, who) = (if local { Some(tx.id) } else { tx.xid }, tx.decision.map(|decision| decision.who));
-            table.row(cells![name, tx.state, age(tx.age_ms), tx.client, tx.adds, tx.removes, who]);
+            rows.push((cells![name, tx.state, age(tx.age_ms), tx.client, tx.adds, tx.removes, who], None));
         }
         (next, more) = (page.next, page.more);
         for node in page.unavailable_nodes.into_iter().flatten().map(Value::String) {
@@ -55,7 +55,7 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
         }
     })?;
     if !online.json {
-        table.print();
+        nodes.table(&header, rows).print();
         match next {
             Some(next) => outln!("next page: packhorse tx list --after {}", quoted(&next)),
             None if more && limit.is_some() => outln!("the list is truncated; raise --limit to see more"),
@@ -100,6 +100,9 @@ fn facts(tx: &Transaction) -> Table {
     row("state", tx.state.clone());
     row("age", age(tx.age_ms));
     row("client", tx.client.clone());
+    if let Some(node) = &tx.node {
+        row("node", node.clone());
+    }
     if let Some(user) = &tx.user {
         row("user", user.clone());
     }

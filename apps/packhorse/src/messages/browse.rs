@@ -3,6 +3,7 @@
 use super::{Filter, Queue};
 use crate::CommandResult;
 use crate::http::{Answer, Method, call, fetch, query, text};
+use crate::nodes::NodeColumn;
 use crate::operation::Meter;
 use crate::output::{escape, escape_lines};
 use crate::table::{Table, entries};
@@ -17,8 +18,9 @@ use std::collections::BTreeMap;
 /// A heading, and the cell for a message. A column without any cell is left out.
 type Column = (&'static str, fn(&Message, &MessageFields) -> Option<String>);
 
-const COLUMNS: [Column; 12] = [
+const COLUMNS: [Column; 13] = [
     ("SEQUENCE", |message, _| Some(message.sequence.clone())),
+    ("NODE", |message, _| message.fields.get("node").map(text)),
     ("STATE", |message, _| Some(message.state.clone())),
     ("AGE", |message, _| Some(age(message.age_ms))),
     ("BYTES", |message, _| Some(message.bytes.to_string())),
@@ -66,10 +68,11 @@ impl Browse {
         if self.queue.online.json {
             return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(drop);
         }
-        let (mut rows, mut meter) = (Vec::new(), Meter::new());
+        let (mut rows, mut meter, mut nodes) = (Vec::new(), Meter::new(), NodeColumn::default());
         loop {
             let page = call(&self.queue.online, Method::GET, &self.path((self.limit - rows.len()).min(1000)), "")?;
-            let MessagePage { messages, next } = page.decode()?.body;
+            nodes.add_page(&page.json);
+            let MessagePage { messages, next } = page.widened().decode()?.body;
             for message in &messages {
                 let content = message.content();
                 rows.push(COLUMNS.map(|(_, cell)| cell(message, &content)));
@@ -110,21 +113,27 @@ pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
         return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(drop);
     }
     let (mut groups, mut next) = (BTreeMap::new(), Some(String::new()));
+    let mut nodes = NodeColumn::default();
     while let Some(after) = next {
+        let after = crate::http::encode(&after);
         let page = call(&queue.online, Method::GET, &queue.path(&format!("dead-letters?after={after}")), "")?;
-        let page: DeadLetterGroups = page.decode()?.body;
-        for group in page.groups {
+        let Answer::<DeadLetterGroups> { body: page, json, .. } = page.widened().decode()?;
+        nodes.add_page(&json);
+        for (index, group) in page.groups.into_iter().enumerate() {
+            let node = json["groups"][index].get("node").map(text);
             let [reason, origin, detail] =
                 [&group.reason, &group.origin, &group.detail].map(|text| escape(text).into_owned());
-            let (messages, oldest_ms, _) = groups.entry((reason, origin)).or_insert((0, 0, detail));
+            let (messages, oldest_ms, _) = groups.entry((reason, origin, node)).or_insert((0, 0, detail));
             *messages += group.messages;
             *oldest_ms = group.oldest_age_ms.max(*oldest_ms);
         }
         next = page.next;
     }
-    let mut table = Table::new(&["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"]);
-    for ((reason, origin), (messages, oldest_ms, detail)) in groups {
-        table.row([reason, origin, messages.to_string(), age(oldest_ms), shorten(detail)]);
+    let heading = groups.keys().any(|(.., node)| node.is_some()).then_some("NODE");
+    let mut table =
+        Table::new(&[&["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"], heading.as_slice()].concat());
+    for ((reason, origin, node), (messages, oldest_ms, detail)) in groups {
+        table.row([&[reason, origin, messages.to_string(), age(oldest_ms), shorten(detail)], node.as_slice()].concat());
     }
     table.print();
     Ok(())

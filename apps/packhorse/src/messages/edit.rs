@@ -1,7 +1,7 @@
 //! `packhorse message retry`, and the edits that it takes.
 
 use super::Message;
-use crate::http::{Answer, Method, body, call, request};
+use crate::http::{Answer, Method, body, call, change};
 use crate::output::escape;
 use crate::{CommandResult, End, input};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -59,7 +59,7 @@ impl Retry {
             changes.insert(field!(MessageFields.properties).into(), self.properties(current)?.into());
         }
         let action = if changes.is_empty() { "returned" } else { "edited and returned" };
-        request(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
+        change(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
             outln!("1 message {action} to {}", escape(&target.name));
         })
     }

@@ -20,8 +20,10 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(2);
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// List the bridges that this broker dials, with the reason for any stall
+    #[command(arg = crate::nodes::node_flag())]
     List(Paging),
     /// Show the definition, state and statistics of a bridge
+    #[command(arg = crate::nodes::node_flag())]
     Show(Target),
     /// Add a bridge, or replace its whole definition; it is kept over restarts
     Add(Box<Add>),
@@ -34,8 +36,10 @@ pub(crate) enum Verb {
         target: Target,
     },
     /// Start a stopped bridge
+    #[command(arg = crate::nodes::node_flag())]
     Start(Target),
     /// Stop a bridge until it is started again
+    #[command(arg = crate::nodes::node_flag())]
     Stop(Target),
 }
 

@@ -12,6 +12,7 @@ use packhorse_api::network::{Lane, LanePage};
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// List incoming and outgoing lanes, with the reason for any stall
+    #[command(arg = crate::nodes::node_flag())]
     List {
         /// List only the lanes of this queue
         #[arg(long, value_name = "NAME")]
@@ -23,6 +24,7 @@ pub(crate) enum Verb {
         list: Paging,
     },
     /// Show the state and statistics of a lane
+    #[command(arg = crate::nodes::node_flag())]
     Show {
         /// Id of the lane, or the name of a queue that has exactly one
         id: String,

@@ -40,7 +40,8 @@ impl Watcher {
     pub(super) fn start(args: &Send) -> Watcher {
         let (url, address, count) = (management_url(args), args.address.clone(), args.count);
         let Amqp { tls, login, .. } = args.amqp.clone();
-        let api = url.map(|url| Online { url, tls, login, data: None, store: None, json: false });
+        let api =
+            url.map(|url| Online { url, tls, login, data: None, store: None, scope: Default::default(), json: false });
         let (updates, changes) = mpsc::channel();
         // Sending works without explanations if no thread is available.
         let _ = std::thread::Builder::new().spawn(move || watch(&changes, api.as_ref(), &address, count));

@@ -6,6 +6,7 @@ mod arguments;
 mod backup;
 mod bench;
 mod checker;
+mod cluster_view;
 mod common;
 mod database;
 mod deploy;

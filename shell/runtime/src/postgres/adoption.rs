@@ -38,7 +38,7 @@ impl Adopters {
             code: "node-adopted",
             text: format!(
                 "node {node:?} is down, and this broker has adopted it in process {}; its messages move to consumers, \
-                 but its queues are not listed here and cannot be managed; start the node again",
+                 and its queues can be managed from any node; start the node again",
                 child.id()
             ),
         };

@@ -40,7 +40,9 @@ fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
 #[test]
 fn an_adopted_node_raises_an_alarm_until_it_returns() {
     let Some(site) = Site::new() else { return };
-    site.start().kill();
+    let lost = site.start();
+    lost.done(&["send", "orders", "x", "--count", "3"]);
+    lost.kill();
     site.end_lease();
     let (mut serve, ready_file) = (offline(&site, &["serve", "--node", "b"]), site.dir.path().join("b.json"));
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "store.adopt_after_ms=1000"]);
@@ -50,7 +52,11 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
     assert!(survivor.done(&["status"]).contains("node \"a\" is down"));
     let url = format!("http://{}", survivor.http());
     assert!(get_text(&url, "/metrics").contains("packhorse_alarm{code=\"node-adopted\"} 1"));
-    assert!(get_text(&url, "/").contains("its queues are not listed here"));
+    assert!(get_text(&url, "/").contains("its queues can be managed from any node"));
+    super::until("the adopted node's messages", || survivor.queue("orders")["cluster"]["depth"] == 3);
+    assert!(survivor.done(&["queue", "list"]).contains("b=0 a=3"));
+    assert!(get_text(&url, "/metrics").contains("packhorse_cluster_node_depth{node=\"a\"} 3"));
+    assert!(survivor.done(&["queue", "purge", "orders", "--cluster"]).contains("node a: done, 3 messages"));
     let _returned = site.start();
     until_alarm(&survivor, "node-adopted", false);
 }
