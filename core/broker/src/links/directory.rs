@@ -91,11 +91,13 @@ impl Broker<'_> {
 
     /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
     pub(crate) fn own_temporary(&self, consumer: LinkRef, name: &QueueName) -> Option<&TemporaryInfo> {
-        let temporary = self.addresses().locate_temporary(name)?;
-        // During a partition, two users can choose the same name. Only the full name then leads to the right one.
-        if self.links.temporaries.index.namesakes(name).any(|other| other.creator != temporary.creator) {
-            return None;
-        }
+        let temporary = if self.cx.members.others.is_empty() {
+            self.links.directory.temporaries.get(&self.topology.temporary(name)?)?
+        } else {
+            // During a partition, two users can choose the same name. Only the full name then leads to the right one.
+            let mut namesakes = self.links.temporaries.index.namesakes(name);
+            self.addresses().locate_temporary(name).filter(|it| namesakes.all(|other| other.creator == it.creator))?
+        };
         let user = || self.links.grants.get(&consumer)?.user.user();
         (self.cx.access.is_open() || temporary.creator.as_ref() == user()).then_some(temporary)
     }

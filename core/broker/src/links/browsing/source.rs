@@ -8,6 +8,9 @@ use packhorse_model::{BrokerId, Head, QueueId};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
+/// What a message in the stream may have beyond the largest content.
+const MAX_EXTRA_BYTES: u64 = 16 << 20;
+
 /// Where a browsed message is. Its generated id and the times in its head refer to that node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holder {
@@ -124,11 +127,16 @@ impl Source {
         self.partial.extend_from_slice(&page.stream);
         let mut used = 0;
         while let Ok(encoded) = <&[u8]>::decode(&self.partial[used..]) {
-            self.messages.push_back(Shown::decode(encoded).map_err(|why| why.to_string())?);
+            let shown = Shown::decode(encoded).ok().filter(|shown| shown.head.arrived_ms <= u64::MAX / 4);
+            self.messages.push_back(shown.ok_or("it has sent a malformed message")?);
             used += size_of::<u32>() + encoded.len();
         }
         if used > 0 {
             self.partial = self.partial.split_off(used);
+        }
+        let (bytes, limit) = (self.partial.len() as u64, cx.config.max_message_bytes);
+        if bytes > limit.saturating_add(MAX_EXTRA_BYTES) {
+            return Err(format!("it has a message of over {bytes} bytes, and limits.max_message_bytes is {limit}"));
         }
         Ok(())
     }

@@ -60,6 +60,8 @@ impl Feeds {
 
     /// Responds when the reachable nodes have all changes so far.
     pub(super) fn respond_when_sent(&mut self, cx: &mut Context, caller: Caller, response: bool) {
+        // The caller is alive, and needs the changes before the response.
+        self.feeds.entry(caller.node).and_modify(|feed| feed.is_late = false);
         let deadline_ms = cx.now.mono_ms() + ACKNOWLEDGE_MS;
         self.waiters.push_back(Waiter { caller, response, version: None, deadline_ms });
         schedule(cx, 0);
