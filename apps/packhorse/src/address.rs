@@ -41,6 +41,7 @@ fn flag(setting: &'static PolicySetting) -> Arg {
         SettingKind::Bytes => arg.value_name("SIZE"),
         SettingKind::Overflow => arg.value_name("POLICY"),
         SettingKind::Queue => arg.value_name("ADDRESS"),
+        SettingKind::Node => arg.value_name("NODE"),
         SettingKind::Property => arg.value_name("PROPERTY"),
         _ => arg.value_name("N"),
     }

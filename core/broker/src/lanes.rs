@@ -5,9 +5,11 @@
 
 mod agenda;
 mod credit;
+mod custody;
 mod fairness;
 mod forwarders;
 mod hearsay;
+mod homes;
 mod incoming;
 mod inlet;
 mod interests;
@@ -15,6 +17,7 @@ mod matching;
 mod outgoing;
 mod outlet;
 mod pairing;
+mod passage;
 mod plain;
 mod propagation;
 mod replies;
@@ -27,6 +30,7 @@ mod topics;
 mod transit;
 mod untracked;
 
+pub(crate) use homes::node_name;
 pub(crate) use reports::outgoing_lane_id;
 
 use crate::command::Traffic;
@@ -73,6 +77,7 @@ struct Shared {
     outlets: Outlets,
     agenda: Agenda,
     forwarders: Forwarders,
+    homes: homes::Homes,
     broken_links: fairness::BrokenLinks,
     /// Rises when sessions or permissions change, which makes each station renew its pairings.
     generation: u64,
@@ -184,8 +189,12 @@ impl Lanes {
                 }
                 self.review();
             }
+            LanesMail::HomeWanted(name, node) => homes::request(cx, name, node),
+            LanesMail::HomeYielded(name, node) => homes::hand_over(cx, name, node),
+            LanesMail::HomeChanged(name, node) => self.on_home_changed(host, name, node),
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
+                self.shared.homes.maintain_arbiter(cx, draining);
                 self.review();
             }
             LanesMail::Retaining(bridges) => {
@@ -259,6 +268,10 @@ impl Lanes {
             self.shared.broken_links.update(host.cx);
             self.review();
         }
+        if let ServiceEvent::Timer(queue @ 1..) = event {
+            self.shared.agenda.push(QueueId(queue));
+        }
+        self.shared.homes.on_event(host.cx, event, self.shared.draining);
     }
 
     /// Makes every station reconsider its sessions and their permissions.
@@ -296,7 +309,11 @@ impl Lanes {
     /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been served before.
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        if !cx.has_peers && self.stations.is_empty() && self.shared.outlets.is_empty() && self.shared.agenda.len() == 0
+        if !cx.has_peers
+            && cx.network.cluster.is_none()
+            && self.stations.is_empty()
+            && self.shared.outlets.is_empty()
+            && self.shared.agenda.len() == 0
         {
             drop(queues.take_changed());
         } else {

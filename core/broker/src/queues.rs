@@ -30,7 +30,7 @@ mod watch;
 
 pub(crate) use relocation::Move;
 pub(crate) use topics::Subscriptions;
-pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers};
+pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
@@ -495,6 +495,9 @@ impl QueueSet {
     pub(crate) fn dispatch(&mut self, cx: &mut Context, topology: &Topology) {
         cx.storage.seal_volatile();
         for slot in self.driver.slots.take_ready() {
+            if cx.network.cluster.is_some() {
+                self.watches.await_home(cx, &mut self.driver.slots[slot]);
+            }
             let queue = &self.driver.slots[slot];
             if queue.on_full() == OnFull::DropOldest {
                 self.backpressure.waiting.check_dead_letter_queue(cx, topology, slot, queue);

@@ -387,6 +387,7 @@ impl Recovery {
                     Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
                     Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
+                    Some(MetaKind::Loan) => lanes.recover_loan(cx, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
                     Some(MetaKind::Catalog) if cx.shard() == REGISTRY => cx.catalog.recover(&meta),
                     Some(MetaKind::Catalog) => cx.catalog.set_stored(),

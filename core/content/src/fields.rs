@@ -5,7 +5,7 @@ use super::stomp::Target;
 use super::{amqp10, openwire};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{BrokerId, ContentFormat, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName};
+use packhorse_model::{BrokerId, ContentFormat, DuplicateId, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName};
 use packhorse_openwire::Message;
 use packhorse_selector::{Field, Fields, Value};
 
@@ -143,6 +143,17 @@ pub fn fields_length(start: &[u8]) -> Option<usize> {
             let layout = *MessageView::stored(start).layout();
             layout.body_kind().map(|_| layout.body_start())
         }
+    }
+}
+
+/// Returns the duplicate id that the application gave a stored message. `start` is the first part of `whole` bytes.
+pub fn stored_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
+    match head.format {
+        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => None,
+        ContentFormat::Amqp10 => {
+            amqp10::duplicate_id(&MessageView::parse_prefix(start, Some(whole), &Limits::default()).ok()??).ok()?
+        }
+        ContentFormat::OpenWire => openwire::duplicate_id(&Message::from_stored(start).ok()?).ok()?,
     }
 }
 

@@ -54,6 +54,14 @@ impl Route {
         self.transfers
     }
 
+    /// Makes another queue the one where the message regains its position. All distances stay as they are.
+    pub fn rebase(&mut self, broker: BrokerId, queue: QueueId) {
+        let former = core::mem::replace(&mut self.home_broker, broker);
+        self.home_queue = queue;
+        self.extend(former, 0);
+        self.forgive_transfers();
+    }
+
     /// Counts the transfers so far as one, because they have served consumers.
     pub fn forgive_transfers(&mut self) {
         self.transfers = self.transfers.min(1);
@@ -62,7 +70,7 @@ impl Route {
     /// Returns the hops from home to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
         let visit = self.visited.iter().find(|(tag, _)| *tag == broker.into());
-        if broker == self.home_broker { Some(0) } else { visit.map(|(_, hops)| *hops) }
+        visit.map(|(_, hops)| *hops).or((broker == self.home_broker).then_some(0))
     }
 
     /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there before.

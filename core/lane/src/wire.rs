@@ -2,6 +2,7 @@
 
 mod cluster;
 mod codec;
+mod custody;
 mod lane;
 mod message;
 mod patterns;
@@ -10,6 +11,7 @@ mod topics;
 
 pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor};
 pub use codec::{Malformed, Wire};
+pub use custody::CustodyReport;
 pub use lane::{Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget};
 pub use message::Transfer;
 pub use patterns::Patterns;
@@ -53,6 +55,8 @@ wire_enum! {
         6 => ToSource { source: QueueId, target: QueueId, body: ToSource },
         /// For the topics of the broker.
         7 => Topic(frame: TopicFrame),
+        /// From a queue to its namesake on another node, since [`CATALOG_VERSION`].
+        8 => Custody { source: QueueId, target: QueueId, report: CustodyReport },
     }
 }
 

@@ -40,3 +40,14 @@ pub struct Origin {
     /// The message's sequence number in its first queue.
     pub sequence: Sequence,
 }
+
+impl Origin {
+    /// Returns the node that has lent out the message with this route (`docs/formats/homes.md`). Such a route begins
+    /// with the node's id, and has one byte more than its header and its visits.
+    pub fn lender(route: &[u8]) -> Option<crate::BrokerId> {
+        const HEADER_BYTES: usize = 29;
+        const VISIT_BYTES: usize = 9;
+        let is_lent = route.len().checked_sub(HEADER_BYTES)? % VISIT_BYTES == 1;
+        route.first_chunk().filter(|_| is_lent).map(|id| crate::BrokerId(*id))
+    }
+}

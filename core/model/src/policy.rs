@@ -43,6 +43,8 @@ pub struct Policy {
     pub exclusive: bool,
     /// A message replaces the waiting one that has the same value of this property.
     pub last_value_key: Option<String>,
+    /// In a cluster, the name of the node that all messages pass through, or `auto`.
+    pub home: Option<String>,
 }
 
 impl Default for Policy {
@@ -61,6 +63,7 @@ impl Default for Policy {
             auto_delete_delay_ms: 1_000,
             exclusive: false,
             last_value_key: None,
+            home: None,
         }
     }
 }

@@ -60,7 +60,7 @@ pub use inspect::EntryView;
 pub use lanes::{Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved};
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork};
-pub use matching::{Contents, Inspected, MatchingStats};
+pub use matching::{Borrowed, Claimant, Contents, Gate, Inspected, MatchingStats, Serving};
 pub use operator::MoveKind;
 pub use options::ConsumerOptions;
 pub use paging::Window;

@@ -7,6 +7,7 @@
 mod cursor;
 mod dispatch;
 mod fingerprints;
+mod gate;
 mod groups;
 mod index;
 mod last_value;
@@ -16,6 +17,7 @@ mod scan;
 mod searches;
 mod sets;
 
+pub use gate::{Borrowed, Claimant, Gate, Serving};
 pub(crate) use last_value::supersede;
 pub(crate) use peers::Merge;
 pub use scan::{Contents, Inspected};
@@ -48,6 +50,7 @@ pub(crate) struct Matcher {
     groups: Groups,
     peers: SortedMap<BrokerId, Peer>,
     last_values: Option<LastValues>,
+    gate: Option<Box<Gate>>,
     /// Resident, ready entries that belong to a group.
     grouped: u64,
     /// Entries became ready, or searches began, since the last dispatch.
@@ -73,6 +76,10 @@ pub struct MatchingStats {
 }
 
 impl Matcher {
+    fn is_gated(&self) -> bool {
+        self.gate.as_deref().is_some_and(Gate::restricts)
+    }
+
     /// Makes searches look at an entry, also those that have passed it.
     fn announce(&mut self, position: Position, depth: u64) {
         self.log.push(position, depth);
@@ -156,12 +163,14 @@ impl Matching {
     #[inline]
     pub(crate) fn is_matching(&self, exclusions: &Exclusions) -> bool {
         // Plain dispatch knows only of refusals among the entries that it has passed itself.
-        self.matcher.as_ref().is_some_and(|m| m.grouped > 0 || !m.members.are_alike() || !exclusions.is_empty())
+        self.matcher
+            .as_ref()
+            .is_some_and(|m| m.grouped > 0 || !m.members.are_alike() || m.is_gated() || !exclusions.is_empty())
     }
 
     /// Returns whether ready entries may be left over although a consumer has credit.
     pub(crate) fn is_selective(&self, exclusions: &Exclusions) -> bool {
-        let has_leftovers = |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked();
+        let has_leftovers = |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked() || m.is_gated();
         self.matcher.as_deref().is_some_and(|matcher| has_leftovers(matcher) || !exclusions.is_empty())
     }
 

@@ -48,6 +48,8 @@ meta_kinds! {
     Catalog = 21,
     /// How much of another node's catalog this node has.
     CatalogCursor = 22,
+    /// Another node may hold messages that a queue has lent it. The key is the queue id and the broker id.
+    Loan = 28,
     /// The definition of a durable subscription.
     Subscription = 32,
     /// The publisher of a range of a topic's messages.

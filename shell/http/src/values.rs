@@ -66,7 +66,7 @@ pub(crate) fn text_of(value: &Value) -> String {
 
 /// Like [`parse_address_setting`], for a value of a JSON or TOML document.
 pub(crate) fn parse_setting_value(setting: &PolicySetting, value: &Value) -> Result<String, String> {
-    if matches!(setting.kind, SettingKind::Queue | SettingKind::Property) && !value.is_string() {
+    if matches!(setting.kind, SettingKind::Queue | SettingKind::Property | SettingKind::Node) && !value.is_string() {
         return Err(format!("must be {}", setting.kind.rule()));
     }
     parse_address_setting(setting, &text_of(value))

@@ -55,7 +55,9 @@ fn parse_rules(
         if setting.map_or(pattern.is_some(), |setting| settings.get(setting.name).is_some()) {
             return Err(invalid("this table already sets it under another name".into()));
         }
-        let is_name = setting.is_none_or(|setting| matches!(setting.kind, SettingKind::Queue | SettingKind::Property));
+        let is_name = setting.is_none_or(|setting| {
+            matches!(setting.kind, SettingKind::Queue | SettingKind::Property | SettingKind::Node)
+        });
         let value = match Value::from_toml(value.get_ref()) {
             Some(Value::Text(text)) => text,
             _ if is_name => return Err(invalid("must be a string".into())),

@@ -7,7 +7,7 @@ use crate::content::FIELDS_BYTES;
 use crate::lanes::outgoing_lane_id;
 use packhorse_model::{OnFull, Reason, Sequence, TxnId};
 use packhorse_queue::entry::State;
-use packhorse_queue::{ConsumerId, EntryView, Queue};
+use packhorse_queue::{ConsumerId, EntryView, Gate, Queue};
 
 /// Maximum selectors that a cause quotes.
 const QUOTED_SELECTORS: usize = 3;
@@ -97,6 +97,9 @@ impl Executor<'_> {
         if let Some(group) = message.stored().group().filter(|group| queue.group_peer(group).is_some()) {
             return Some(Cause::GroupAtPeer(group));
         }
+        if let Some(gate) = Gate::of(queue).filter(|gate| gate.is_homed && Gate::blocks(queue, entry.sequence)) {
+            return Some(Cause::Home(gate.home.map(|home| crate::lanes::node_name(self.cx, home))));
+        }
         if queue.consumer_ids().next().is_none() {
             return Some(Cause::NoConsumer);
         }
@@ -138,7 +141,7 @@ impl Executor<'_> {
 
 /// Returns what holds back every ready message of a queue, whatever its content.
 fn cause_for_all(queue: &Queue) -> Option<Cause> {
-    let has_no_taker = queue.consumer_ids().next().is_none() && !queue.has_groups();
+    let has_no_taker = queue.consumer_ids().next().is_none() && !queue.has_groups() && Gate::of(queue).is_none();
     queue.is_paused().then_some(Cause::Paused).or(has_no_taker.then_some(Cause::NoConsumer))
 }
 

@@ -263,6 +263,8 @@ pub enum Cause {
     },
     /// The group with this id belongs to a consumer at another broker.
     GroupAtPeer(String),
+    /// The queue's home, which has this name, has not released it to this node's consumers. `None`: there is no home yet.
+    Home(Option<String>),
     /// The queue's exclusive consumer cannot take it.
     ExclusiveConsumer(ClientId),
     /// A consumer has not settled it.

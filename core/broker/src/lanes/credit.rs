@@ -3,6 +3,7 @@
 use super::Env;
 use super::incoming::Incoming;
 use super::pairing::Pairing;
+use super::passage::Intake;
 use super::station::Station;
 use crate::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
@@ -28,13 +29,15 @@ impl Station {
                 continue;
             }
             let lanes = self.outgoing.iter().filter(|lane| lane.session == Some(pairing.session.id));
-            let (moving, demand) = (lanes.map(|lane| lane.moving()).sum(), self.demand_path(env, pairing));
-            self.pairings[at].advertise(env, name, moving, demand, self.activity.polls);
+            let (moving, demand) = (lanes.map(|lane| lane.moving()).sum::<u64>(), self.demand_path(env, pairing));
+            // A poll at the sender must keep waiting when its messages are confirmed.
+            let arriving = if pairing.passage.report.is_home { unflushed } else { 0 };
+            self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
         let is_expected = |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
         self.is_polled(env)
             && self.activity.demand.credit > 0
-            && (unflushed > 0 || self.pairings.iter().any(is_expected))
+            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected))
             && !env.has_reached(env.now_ms() + POLL_CHECK_MS)
     }
 
@@ -75,7 +78,8 @@ impl Station {
         let lanes: Vec<_> = attached
             .filter_map(|(at, lane)| {
                 let pairing = self.pairings.iter().find(|pairing| Some(pairing.session.id) == lane.session)?;
-                Some((at, pairing, capacity_for_peers(queue, lane.last_bytes)))
+                let is_unlimited = pairing.passage.intake.ignores_limits();
+                Some((at, pairing, if is_unlimited { u64::MAX } else { capacity_for_peers(queue, lane.last_bytes) }))
             })
             .collect();
         let suppliers = lanes.iter().filter(|(_, pairing, _)| pairing.remote.supply > 0).count();
@@ -103,7 +107,7 @@ impl Station {
                 count = if pressure.low_space { 0 } else { count.min(self.incoming[at].outstanding()) };
                 env.shared.starved.insert(env.id);
             }
-            if !has_definitions_of(env, pairing) {
+            if !has_definitions_of(env, pairing) || pairing.passage.intake == Intake::Closed {
                 count = 0;
             }
             self.incoming[at].grant(env, count, max_message_bytes, shortage);

@@ -41,7 +41,11 @@ impl Station {
     pub(super) fn find_detours(&mut self, env: &mut Env<'_>) {
         for pairing in &mut self.pairings {
             pairing.cut_off.clear();
-            if env.shared.broken_links.0.is_empty() || !pairing.has_demand() || env.id.kind() == QueueKind::Forwarder {
+            if env.shared.broken_links.0.is_empty()
+                || !pairing.has_demand()
+                || pairing.passage.is_homed
+                || env.id.kind() == QueueKind::Forwarder
+            {
                 continue;
             }
             let links = env.shared.broken_links.0.iter().filter(|((node, _), _)| *node == pairing.session.peer());
@@ -53,7 +57,8 @@ impl Station {
 
     /// Lets the messages of nodes without consumers take turns with the backlog, for as long as there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
-        let has_backlog = env.ready() > 0 && self.reply_path.is_none();
+        let has_backlog =
+            env.ready() > 0 && !self.pairings.iter().any(|it| it.passage.is_homed) && self.reply_path.is_none();
         // A source reports no supply for a selector without credit.
         let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
         let is_starving = |pairing: &&Pairing| {

@@ -1,15 +1,17 @@
 //! The host of a lane's [`Target`]: stores what arrives, and tells the source what it may send.
 
 use super::pairing::Pairing;
+use super::passage::Intake;
 use super::transit::localize;
 use super::{Env, INLINE_BYTES, Meter, STREAM_WINDOW_BYTES, oversize};
+use crate::content::stored_duplicate_id;
 use crate::mail::{Payload, Session, SessionRef};
 use crate::queues::capacity_for_peers;
 use bytes::Bytes;
 use packhorse_lane::wire::{Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage};
 use packhorse_lane::wire::{ToSource, Transfer, Wire};
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
-use packhorse_model::{EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, planted};
+use packhorse_model::{DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, planted};
 use packhorse_queue::{Arrival, Arrived, Enqueue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
@@ -27,6 +29,8 @@ pub(super) struct Incoming {
     pub(super) meter: Meter,
     /// The size of the latest message; the maximum before the first, so that a byte limit begins with one credit.
     pub(super) last_bytes: u64,
+    /// A lent message has arrived since the station last looked.
+    pub(super) has_borrowed: bool,
     /// The highest limit of this epoch. Messages may have crossed a lower one.
     granted: u64,
     /// The session and epoch in which the source was asked to close.
@@ -46,6 +50,9 @@ struct Upload {
     length: u64,
     received: u64,
     written: u64,
+    /// Its first chunk is to be searched for a duplicate id.
+    is_checked: bool,
+    id: Option<DuplicateId>,
 }
 
 impl Incoming {
@@ -60,6 +67,7 @@ impl Incoming {
             meter: Meter::default(),
             last_bytes: u64::MAX,
             granted: 0,
+            has_borrowed: false,
             released: None,
             route: (Bytes::new(), false),
             unflushed: VecDeque::new(),
@@ -146,6 +154,14 @@ impl Incoming {
         if let Some(reason) = self.check(env, &transfer, via) {
             return self.refuse(env, reason);
         }
+        if let Some(lender) = Origin::lender(transfer.route) {
+            if via.is_some_and(Pairing::is_node) {
+                self.has_borrowed |= lender == self.id.peer;
+            } else {
+                transfer.route.split_off_last();
+            }
+        }
+        let is_checked = via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
         if self.route.0 != transfer.route {
             let is_home = Route::decode(transfer.route).is_ok_and(|route| route.is_home(env.broker(), env.id));
             self.route = (Bytes::copy_from_slice(transfer.route), is_home);
@@ -155,16 +171,18 @@ impl Incoming {
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
         let Some(length) = transfer.streamed else {
-            return self.store(env, Payload::Slice(transfer.content), transfer);
+            let id =
+                is_checked.then(|| stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)).flatten();
+            return self.store(env, Payload::Slice(transfer.content), transfer, id);
         };
         let transfer = Transfer { route: &[], group: None, content: &[], ..transfer };
         let file = env.cx.storage.large().create(env.id);
-        self.upload = Some(Box::new(Upload { file, transfer, length, received: 0, written: 0 }));
+        self.upload = Some(Box::new(Upload { file, transfer, length, received: 0, written: 0, is_checked, id: None }));
     }
 
     fn check(&self, env: &Env<'_>, transfer: &Transfer<'_>, via: Option<&Pairing>) -> Option<MessageRefusal> {
         let length = self.last_bytes;
-        let is_oversized = transfer.content.len() as u64 > INLINE_BYTES || transfer.route.len() > Route::MAX_BYTES;
+        let is_oversized = transfer.content.len() as u64 > INLINE_BYTES || transfer.route.len() > Route::MAX_BYTES + 1;
         if is_oversized || oversize(length, transfer.overlay.as_deref(), &self.credit).is_some() {
             return Some(MessageRefusal::TooLarge);
         }
@@ -176,16 +194,23 @@ impl Incoming {
         // Credit reserves nothing, because local producers and other lanes fill the same queue.
         let fits = env.queue().is_some_and(|queue| {
             let is_below_ceiling = || queue.takes(length) || queue.exceeds_ceiling(length).is_none();
-            !queue.limited() || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
+            !queue.limited()
+                || via.is_some_and(|via| via.passage.intake.ignores_limits())
+                || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
         });
-        let is_allowed = via.is_some() && transfer.number < self.granted;
+        let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed) && transfer.number < self.granted;
         (!(is_allowed && fits && env.cx.storage.can_store(length))).then_some(MessageRefusal::Busy)
     }
 
     /// The queue must exist, and the target must expect the message.
-    fn store(&mut self, env: &mut Env<'_>, payload: Payload<'_>, transfer: Transfer<'_>) {
+    fn store(&mut self, env: &mut Env<'_>, payload: Payload<'_>, transfer: Transfer<'_>, id: Option<DuplicateId>) {
         let Transfer { epoch, number, head, deliveries, attempts, home_sequence, overlay, .. } = transfer;
         let (head, file) = (head.for_queue(env.id), payload.file());
+        if id.is_some_and(|id| env.queues.publisher().is_repeated(env.cx, env.id, id, head.persistent())) {
+            env.cx.storage.discard(&payload);
+            env.write(self.id, LaneOp::Arrive { epoch, floor: number.saturating_add(1), origins: Vec::new() });
+            return self.target.arrive();
+        }
         let (content, stored) = env.cx.storage.keep(payload, head.persistent());
         let (message, home) = (Enqueue { head, content, stored, overlay }, self.route.1);
         let origin = Origin { route: self.route.0.clone(), sequence: home_sequence };
@@ -216,6 +241,9 @@ impl Incoming {
         {
             return self.refuse(env, MessageRefusal::Sender);
         }
+        if std::mem::take(&mut upload.is_checked) {
+            upload.id = stored_duplicate_id(&upload.transfer.head, bytes, upload.length);
+        }
         upload.received += bytes.len() as u64;
         let limit = upload.length.min(upload.written + 2 * STREAM_WINDOW_BYTES);
         if via.is_none() || bytes.is_empty() || upload.received > limit || !env.cx.storage.can_store(bytes.len() as u64)
@@ -239,7 +267,8 @@ impl Incoming {
     /// The upload for a deleted queue ends with its lane.
     pub(super) fn on_synced(&mut self, env: &mut Env<'_>, file: LargeId) {
         if let Some(upload) = self.upload.take_if(|upload| upload.file == file && env.queue().is_some()) {
-            self.store(env, Payload::Large { id: file, length: upload.length }, upload.transfer);
+            self.store(env, Payload::Large { id: file, length: upload.length }, upload.transfer, upload.id);
+            self.has_borrowed |= Origin::lender(&self.route.0) == Some(self.id.peer);
         }
     }
 
@@ -290,4 +319,11 @@ impl Incoming {
     fn send_on(&self, env: &mut Env<'_>, session: Option<SessionRef>, body: ToSource) {
         env.shared.outlets.send(session, &Frame::ToSource { source: self.id.peer_queue, target: self.id.queue, body });
     }
+}
+
+/// Returns whether a message comes straight from its producer's node. Any other may have been here before.
+fn is_new(transfer: &Transfer<'_>) -> bool {
+    transfer.overlay.is_none()
+        && transfer.deliveries == 0
+        && Route::decode(transfer.route).is_ok_and(|route| route.transfers() == 1)
 }

@@ -144,6 +144,9 @@ impl Lanes {
                 Some(id) => self.at(host, id, |station, env| station.on_advert(env, from.id, advert)),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
+            Frame::Custody { source, target, report } => {
+                self.at(host, target, |station, env| station.on_report(env, from.id, source, report))
+            }
             Frame::Refresh => {
                 let pairings = self.stations.values_mut().filter_map(|station| station.pairing(from.id));
                 pairings.for_each(|pairing| pairing.refresh());
@@ -194,7 +197,9 @@ impl Lanes {
 
 fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
     match frame {
-        Frame::ToTarget { target: queue, .. } | Frame::ToSource { source: queue, .. } => Some(*queue),
+        Frame::ToTarget { target: queue, .. }
+        | Frame::Custody { target: queue, .. }
+        | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert { kind: replies::ADVERT_KIND, name, .. }) if name.is_temporary() => {
             topology.temporary(name)
         }

@@ -2,6 +2,7 @@
 
 use super::Env;
 use super::pairing::Pairing;
+use super::passage::Flow;
 use super::station::Station;
 use packhorse_model::{BrokerId, QueueKind};
 use packhorse_queue::Queue;
@@ -103,7 +104,7 @@ impl Station {
     }
 
     /// Returns how many messages are on their way to a peer, if there is a lane.
-    fn moving_to(&self, peer: BrokerId) -> Option<u64> {
+    pub(super) fn moving_to(&self, peer: BrokerId) -> Option<u64> {
         self.outgoing.iter().filter(|lane| lane.id.peer == peer).map(|lane| lane.moving()).reduce(|a, b| a + b)
     }
 
@@ -111,6 +112,16 @@ impl Station {
     fn awaits_groups(&self, env: &mut Env<'_>, peer: BrokerId) -> bool {
         let since_ms = env.queue().and_then(|queue| queue.orphaned_groups_ms(peer));
         let Some((since_ms, moving)) = since_ms.zip(self.moving_to(peer)) else { return false };
+        let is_relay = self.pairings.iter().any(|to| to.session.peer() == peer && to.remote.demand.len() > 1);
+        match self.custody.as_ref().and_then(|custody| custody.loans.is_open(peer)) {
+            Some(true) => {
+                // The next visit recalls them.
+                env.has_reached(since_ms + 1);
+                return true;
+            }
+            Some(false) if !is_relay => return false,
+            _ => {}
+        }
         let has_supply =
             self.pairings.iter().any(|pairing| pairing.session.peer() == peer && pairing.remote.supply > 0);
         let delay_ms = env.cx.network.lanes.return_delay_ms
@@ -121,6 +132,9 @@ impl Station {
 
     /// Returns whether the queue's messages are for an exclusive consumer that is not behind this pairing.
     pub(super) fn is_exclusive_elsewhere(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
+        if pairing.passage.is_homed {
+            return pairing.passage.flow == Flow::Bypassed;
+        }
         let Some(queue) = env.queue() else { return false };
         let seniority = |pairing: &Pairing| (pairing.remote_demand_since_ms, pairing.session.peer());
         let is_ahead = |other: &Pairing| {
@@ -132,6 +146,15 @@ impl Station {
 }
 
 impl Env<'_> {
+    /// Frees the groups of a peer that has none of their messages.
+    pub(super) fn release_groups(&mut self, peer: BrokerId) {
+        let now_ms = self.now_ms();
+        self.update_peer(|queue| {
+            queue.set_peer_demand(peer, &[], true, now_ms);
+            queue.release_orphaned_groups(peer);
+        });
+    }
+
     fn update_peer(&mut self, update: impl FnOnce(&mut Queue)) {
         self.queues.lend_with_contents(self.cx, self.id, |queue, _, _, _| update(queue));
     }

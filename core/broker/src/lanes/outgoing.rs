@@ -32,6 +32,8 @@ pub(super) struct Outgoing {
     pub(super) waiting_since_ms: u64,
     /// When it last sent a message that had reached its limit of bounces.
     pub(super) bounced_ms: Option<u64>,
+    /// It has sent a lent message since the station last looked.
+    pub(super) has_lent: bool,
     source: Source,
     credit: Credit,
     window: u64,
@@ -54,6 +56,7 @@ impl Outgoing {
             meter: Meter::default(),
             waiting_since_ms: 0,
             bounced_ms: None,
+            has_lent: false,
             source: Source::default(),
             credit: Credit::default(),
             window: 0,

@@ -5,6 +5,7 @@
 
 use super::inlet::relays;
 use super::matching::{Selectors, within_limits};
+use super::passage::{Intake, Passage, Reports};
 use super::plain::PlainLinks;
 use super::reports::describe_refusal;
 use super::selection::Selection;
@@ -44,7 +45,7 @@ pub(super) struct Pairing {
     pub(super) selectors_ms: u64,
     /// Ready messages that may go to this peer. Apart from zero, this is an estimate.
     pub(super) backlog: u64,
-    /// This node is draining, and has chosen this peer for the queue.
+    /// The peer is a node that takes messages without demand: as their home or lender, or because of a drain.
     pub(super) evacuates: bool,
     pub(super) plain: Option<Box<PlainLinks>>,
     /// Only for a temporary name: how far to look it up through this peer.
@@ -53,6 +54,8 @@ pub(super) struct Pairing {
     pub(super) audience: Option<Audience>,
     /// The nodes that this peer's demand reaches only through this one.
     pub(super) cut_off: Vec<BrokerId>,
+    pub(super) passage: Passage,
+    pub(super) reports: Reports,
     exchange: Exchange,
 }
 
@@ -88,6 +91,8 @@ impl Pairing {
             lookup_hops: is_temporary.then_some(0),
             audience: env.shared.forwarders.get(env.id).map(|forwarder| forwarder.audience),
             cut_off: Vec::new(),
+            passage: Passage::default(),
+            reports: Reports::default(),
             exchange: Exchange::default(),
             session,
         }
@@ -141,7 +146,7 @@ impl Pairing {
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
         } else {
-            env.shared.draining.then_some(LaneRefusal::Draining)
+            (env.shared.draining && self.passage.intake != Intake::Returned).then_some(LaneRefusal::Draining)
         }
     }
 
@@ -176,7 +181,7 @@ impl Pairing {
             (self.exchange.retry_at_ms, self.exchange.retry_delay_ms) = (now_ms + RETRY_MS.0, 0);
         }
         let new_refusal = state.refusal.filter(|new| *new != LaneRefusal::Closing && self.remote.refusal != Some(*new));
-        if let Some(refusal) = new_refusal.filter(|_| self.pushes() && self.backlog > 0) {
+        if let Some(refusal) = new_refusal.filter(|_| self.pushes() && self.backlog > 0 && !self.passage.is_homed) {
             let (peer, why) = (&self.session.label.node, describe_refusal(refusal).text);
             env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
         }
@@ -225,6 +230,7 @@ impl Pairing {
         let is_named = || self.session.terms.include.has_name(name.as_str());
         match &self.exchange.sent {
             _ if self.lookup_hops.is_some() => false,
+            None if self.passage.is_homed || self.passage.report.lends || self.passage.report.holds => true,
             None => state.supply > 0 || !state.demand.is_empty() || state.withholds && is_named(),
             Some((sent, _)) => sent.demand.is_empty() && !state.demand.is_empty(),
         }

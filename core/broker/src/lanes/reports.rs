@@ -283,6 +283,8 @@ impl Lanes {
             covering.for_each(|(_, backlog)| *backlog += stats.ready);
         }
         for station in self.stations.values() {
+            let is_home = station.custody.as_ref().is_some_and(|custody| custody.is_home());
+            survey.open_lanes += u64::from(is_home && self.shared.draining && !cx.members.others.is_empty());
             let outgoing = station.outgoing.iter().filter(|lane| lane.is_open() && lane.session.is_some()).count();
             survey.open_lanes +=
                 (outgoing + station.incoming.iter().filter(|lane| lane.target.is_open()).count()) as u64;
@@ -326,6 +328,7 @@ impl Lanes {
             let text = format!("{in_doubt} messages are held because a disconnected peer may have them; {advice}");
             alarms.push(Alarm { code: "messages-in-doubt", text });
         }
+        alarms.extend(self.custody_alarms(cx, queues));
         let bounces = |lane: &Outgoing| lane.bounced_ms.is_some_and(|at| cx.now.mono_ms() < at + BOUNCE_ALARM_MS);
         let bouncing = self.stations.values().filter(|station| station.outgoing.iter().any(bounces));
         alarms.extend(bouncing.filter_map(|station| station.name.as_ref()).take(MAX_ALARMS).map(|name| Alarm {

@@ -1,6 +1,7 @@
 //! Which messages may go to a peer: hop limits, and the delays that keep messages from going back and forth.
 
 use super::Env;
+use super::passage::Cargo;
 use crate::options::LaneOptions;
 use bytes::Bytes;
 use packhorse_lane::Route;
@@ -29,6 +30,7 @@ pub(super) struct Rules {
     /// Messages that are not due yet go too.
     pub(super) takes_delayed: bool,
     pub(super) local: Local,
+    pub(super) cargo: Cargo,
     pub(super) options: LaneOptions,
 }
 
@@ -105,9 +107,16 @@ impl Selection {
         // Neighbors usually have the same route.
         let mut last = (Bytes::new(), Some(0));
         let filter = move |sequence, length, origin: Option<&Origin>| {
-            let is_acceptable = length <= rules.max_bytes && !excluded.contains(&sequence);
+            let is_acceptable = length <= rules.max_bytes
+                && !excluded.contains(&sequence)
+                && rules.cargo.includes(rules.own, sequence, origin);
             let Some(Origin { route, .. }) = origin else { return is_acceptable };
             if last.0 != *route {
+                // The rest of its group would overtake a lent message that waited.
+                let rules = Rules {
+                    evacuates: rules.evacuates || rules.max_hops.is_none() && Origin::lender(route).is_some(),
+                    ..rules
+                };
                 last = (route.clone(), Route::decode(route).map_or(Some(0), |route| rules.delay_ms(&route)));
             }
             *shortest = shortest.iter().copied().chain(last.1.filter(|delay| *delay > idle_ms)).min();

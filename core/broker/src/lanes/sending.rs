@@ -4,6 +4,7 @@ use super::Env;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
+use super::passage::Flow;
 use super::selection::{Local, Rules};
 use super::station::{Station, push_exact};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
@@ -49,9 +50,16 @@ impl Station {
         };
         let is_retained = || env.id.kind() == QueueKind::Queue && env.shared.retaining.iter().any(|it| it.covers(name));
         let evacuates = env.shared.draining && !is_retained();
-        let nodes = self.pairings.iter().filter(|pairing| evacuates && pairing.session.is_cluster());
+        let nodes = self.pairings.iter().filter(|pairing| {
+            evacuates
+                && pairing.session.is_cluster()
+                && pairing.passage.flow == Flow::Usual
+                && !pairing.passage.is_homed
+        });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
-        self.pairings.iter_mut().for_each(|pairing| pairing.evacuates = chosen == Some(pairing.session.id));
+        self.pairings.iter_mut().for_each(|pairing| {
+            pairing.evacuates = chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed
+        });
     }
 
     /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then the newest.
@@ -59,14 +67,16 @@ impl Station {
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
             || self.reply_path.is_some()
             || env.cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute);
-        let usable = self.pairings.iter().enumerate().filter(|(_, Pairing { session, may_send, evacuates, .. })| {
-            let is_enabled = !session.is_cluster() || redistributes || session.is_pushed(*evacuates);
-            session.peer() == peer
-                && *may_send
-                && is_enabled
-                && !session.plain
-                && !env.shared.outlets.is_ending(session.id)
-        });
+        let usable =
+            self.pairings.iter().enumerate().filter(|(_, Pairing { session, may_send, evacuates, passage, .. })| {
+                let is_enabled =
+                    !session.is_cluster() || redistributes || passage.is_homed || session.is_pushed(*evacuates);
+                session.peer() == peer
+                    && *may_send
+                    && is_enabled
+                    && !session.plain
+                    && !env.shared.outlets.is_ending(session.id)
+            });
         usable.max_by_key(|(_, pairing)| (pairing.pushes(), pairing.session.id)).map(|(at, _)| at)
     }
 
@@ -152,6 +162,11 @@ impl Station {
         pairing.selection.exclude(env, lane.iter_mut().flat_map(|lane| lane.rejected.drain(..)));
         let (cursor, mut filter) = pairing.selection.prepare(rules, idle_ms.unwrap_or(0));
         let sent = lane.map_or(0, |lane| lane.send_messages(env, &rules, share, cursor, &mut filter));
+        if let Some(custody) = &mut self.custody
+            && self.outgoing.iter_mut().any(|lane| std::mem::take(&mut lane.has_lent))
+        {
+            custody.loans.on_lent(env, rules.peer, pairing.passage.report.is_exclusive);
+        }
         let backlog = env.queues.lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
             queue.backlog_matching(rules.peer, cursor, filter, contents, turn, out)
         });
@@ -178,7 +193,7 @@ impl Station {
 
     /// Returns how many ready messages the local consumers leave to a peer.
     fn surplus(&self, env: &mut Env<'_>, pairing: &Pairing) -> u64 {
-        if self.activity.demand.stopped {
+        if self.activity.demand.stopped || pairing.passage.flow == Flow::Withheld {
             return 0;
         }
         if pairing.pushes() {
@@ -186,6 +201,9 @@ impl Station {
         }
         if self.is_bypassed(env, pairing) {
             return 0;
+        }
+        if pairing.passage.flow == Flow::Direct {
+            return env.ready();
         }
         let refuses = self.activity.refusing_ms.is_some();
         let surplus = env.ready().saturating_sub(if refuses { 0 } else { self.activity.demand.credit });
@@ -241,7 +259,8 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, local: Local
             .and_then(Outgoing::max_message_bytes)
             .unwrap_or(u64::MAX),
         // A forwarder follows its route even back to where a message came from.
-        evacuates: *evacuates || pairing.audience.is_some(),
+        evacuates: *evacuates || pairing.audience.is_some() || pairing.passage.is_homed,
+        cargo: pairing.passage.cargo,
         takes_delayed: takes_delayed(env, pairing),
         local: if pairing.is_node() { local } else { Local::Present },
         options: env.cx.network.lanes,
@@ -249,7 +268,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, local: Local
 }
 
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
-    env.shared.draining && pairing.pushes() && pairing.is_node()
+    (env.shared.draining || pairing.passage.cargo.includes_delayed) && pairing.pushes() && pairing.is_node()
 }
 
 /// Returns how many messages go to a peer although they are not due.

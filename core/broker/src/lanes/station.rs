@@ -1,6 +1,7 @@
 //! A *station* holds the pairings and lanes of one queue. It outlives the queue for as long as a lane is open.
 
 use super::Env;
+use super::custody::Custody;
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
@@ -28,6 +29,8 @@ pub(super) struct Station {
     pub(super) reply_path: Option<Box<ReplyPath>>,
     /// Other nodes' messages may be taking turns with the backlog.
     pub(super) interleaves: bool,
+    pub(super) custody: Option<Box<Custody>>,
+    has_restored_custody: bool,
     generation: Option<u64>,
 }
 
@@ -96,7 +99,11 @@ impl Station {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pairings.is_empty() && self.outgoing.is_empty() && self.incoming.is_empty() && self.reply_path.is_none()
+        self.pairings.is_empty()
+            && self.outgoing.is_empty()
+            && self.incoming.is_empty()
+            && self.custody.is_none()
+            && self.reply_path.is_none()
     }
 
     pub(super) fn pairing(&mut self, session: SessionRef) -> Option<&mut Pairing> {
@@ -149,11 +156,15 @@ impl Station {
             None => self.generation = None,
         }
         self.renew_pairings(env);
+        if !std::mem::replace(&mut self.has_restored_custody, true) {
+            self.restore_custody(env);
+        }
+        self.update_custody(env);
         if let Some(name) = self.name.clone() {
             self.find_detours(env);
             self.send(env, &name);
             let holds_drains = self.receive(env, &name);
-            env.queues.watch(env.id, !self.pairings.is_empty(), holds_drains);
+            env.queues.watch(env.id, !self.pairings.is_empty() || self.custody.is_some(), holds_drains);
         }
         if env.id.kind() == QueueKind::Forwarder {
             env.delete_unused_forwarder(!self.incoming.is_empty());

@@ -157,6 +157,12 @@ pub(crate) enum LanesMail {
     },
     Configure(Arc<NetworkOptions>),
     Draining(bool),
+    /// Registry only: a queue needs a home, and proposes this node.
+    HomeWanted(QueueName, BrokerId),
+    /// Registry only: this node has stopped being a queue's home, in favor of another or of none.
+    HomeYielded(QueueName, Option<BrokerId>),
+    /// The catalog durably has this home for a queue.
+    HomeChanged(QueueName, Option<BrokerId>),
     /// The queues that these bridges cover stay on a draining node.
     Retaining(Arc<[Terms]>),
     /// Registry only: the database has subscriptions that a row of the outbox would miss.

@@ -6,7 +6,7 @@ use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
-use packhorse_model::{Identity, Planted, QueueId, SortedSet, planted};
+use packhorse_model::{DuplicateId, Identity, Planted, QueueId, SortedSet, planted};
 use packhorse_queue::{self as queue, Input, Known};
 use packhorse_txn::Cause;
 use std::collections::BinaryHeap;
@@ -79,6 +79,27 @@ impl Publisher<'_> {
             let step = OpenStep::ProducerRegistered { queue: id, floor: Some(floor) };
             cx.send_when_durable(link.shard, step.of(link));
         }
+    }
+
+    /// Returns whether a queue has stored a message with the id of one from another node. Otherwise it records the id,
+    /// and the caller must store the message in this turn.
+    pub(crate) fn is_repeated(&mut self, cx: &mut Context, queue: QueueId, id: DuplicateId, persistent: bool) -> bool {
+        let (Some(slot), identity) = (self.driver.slots.find(queue), Identity::Id(id)) else { return false };
+        match self.driver.apply(cx, slot, Input::Look { identity, txn: None }) {
+            queue::Answer::Known(Known::Stored) => {
+                cx.record_notice(Some(self.driver.slots[slot].name()), Notice::Duplicate, || {
+                    "the queue has seen the same duplicate id from another node".into()
+                });
+                return true;
+            }
+            queue::Answer::Known(Known::New) => {
+                self.id_budget.enforce(cx, &mut self.driver.slots, slot);
+                self.driver.apply(cx, slot, Input::Identify { identity, persistent });
+            }
+            // The transaction that claims the id may roll back, and this message is already confirmed.
+            _ => {}
+        }
+        false
     }
 
     /// Returns whether the message passes duplicate detection. If not, it has been answered.

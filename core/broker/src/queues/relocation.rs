@@ -54,7 +54,12 @@ pub(super) struct Relocations {
 }
 
 impl Relocations {
-    pub(super) fn begin(&mut self, cx: &mut Context, queue: QueueId, relocation: Box<Relocation>) {
+    pub(super) fn begin(&mut self, cx: &mut Context, queue: QueueId, mut relocation: Box<Relocation>) {
+        if relocation.token.is_some() && cx.network.cluster.is_some() && relocation.overlay.annotations.is_empty() {
+            // The target's home may know the duplicate id, and exempts only messages with an overlay.
+            const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
+            relocation.overlay.annotations = Bytes::from_static(EMPTY_MAP);
+        }
         let from = EntryKey { queue, sequence: relocation.key.sequence };
         let replacement = self.move_of(&relocation).and_then(|progress| progress.replacement.clone());
         self.in_flight.insert(from, InFlight { relocation, spilled: false, replacement });

@@ -1,8 +1,9 @@
 //! What lanes see of the queues: which have changed, and what their consumers want.
 
+use crate::context::Context;
 use crate::per_slot::PerSlot;
 use packhorse_model::{OnFull, QueueId};
-use packhorse_queue::Queue;
+use packhorse_queue::{Gate, Queue};
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
 pub(crate) const POLL_WAIT_MS: u64 = 2_000;
@@ -54,6 +55,13 @@ pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     messages.into_iter().chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1)))).min().unwrap_or(u64::MAX)
 }
 
+/// Returns whether a queue may deliver only once it has a home. A node of an older version would ignore one.
+pub(crate) fn needs_home(cx: &Context, queue: &Queue) -> bool {
+    Gate::wants_home(queue)
+        && cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute || queue.policy().home.is_some())
+        && !cx.members.others.values().any(|member| member.is_legacy)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     queues: PerSlot<Watch>,
@@ -64,6 +72,14 @@ pub(super) struct Watches {
 impl Watches {
     pub(super) fn add_queue(&mut self, id: QueueId) {
         self.changed.push(id);
+    }
+
+    /// Stops the deliveries of a queue that has just come to need a home, until the lanes have seen that.
+    pub(super) fn await_home(&mut self, cx: &Context, queue: &mut Queue) {
+        if !Gate::of(queue).is_some_and(|gate| gate.is_homed) && needs_home(cx, queue) {
+            Gate::closed().install(queue);
+            self.changed.push(queue.id());
+        }
     }
 
     pub(super) fn remove_queue(&mut self, slot: usize, id: QueueId) {

@@ -4,6 +4,7 @@ mod bridges;
 mod catalog;
 mod cluster;
 mod fairness;
+mod homes;
 mod identity;
 mod joining;
 mod matching;

@@ -26,6 +26,8 @@ pub enum SettingKind {
     Queue,
     /// The name of a message property.
     Property,
+    /// The name of a node, or `auto`.
+    Node,
 }
 
 impl SettingKind {
@@ -40,6 +42,7 @@ impl SettingKind {
             SettingKind::Factor => "a number from 1 to 1000",
             SettingKind::Overflow => "block, reject or drop-oldest",
             SettingKind::Queue => "the name of a queue, 1 to 255 bytes without control characters",
+            SettingKind::Node => "auto, or the name of a node, 1 to 255 bytes without control characters",
             SettingKind::Property => "the name of a property, 1 to 255 bytes without control characters",
         }
     }
@@ -110,6 +113,8 @@ impl PolicySetting {
             "Deliver all messages to one consumer at a time";
         "last_value_key", Property, last_value_key, optional(property), show_optional,
             "Keep only the newest waiting message for each value of this property";
+        "home", Node, home, optional(property), show_optional,
+            "Node of the cluster that all messages pass through, or auto";
     };
 
     /// Returns the setting with this name.

@@ -87,6 +87,10 @@ impl Matcher {
             }
             let slot = scan.ready(position).ok_or(Pause::Body(position))?;
             if eligible(slot)
+                && self
+                    .gate
+                    .as_ref()
+                    .is_none_or(|gate| taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence)))
                 && let Some(found) = self.examine(search, slot, scan)?
                 && self.may_take(found, taker, search, scan)?
             {
@@ -126,6 +130,9 @@ impl Matcher {
         scan: &Scan<'_>,
     ) -> Result<bool, Pause> {
         let Some(Membership { group, .. }) = membership else { return Ok(true) };
+        if self.gate.as_ref().is_some_and(|gate| !gate.may_claim(taker)) && self.groups.owner(group).is_none() {
+            return Ok(false);
+        }
         let Some(owner) = self.groups.owner(group).filter(|owner| !owner.includes(taker)) else { return Ok(true) };
         if self.groups.parked() > scan.parking_limit() {
             if self.searches.get_mut(search).is_shared {
@@ -184,7 +191,7 @@ impl Matching {
     fn drop_unused_matcher(&mut self, entries: &Entries, is_matching: bool, now_ms: u64) {
         let is_used = is_matching || self.has_groups() || self.keeps_last_values() || entries.policy().exclusive;
         let Some(matcher) = &mut self.matcher else { return };
-        if is_used || !matcher.peers.is_empty() {
+        if is_used || matcher.gate.is_some() || !matcher.peers.is_empty() {
             matcher.unused_since_ms = None;
         } else if entries.counts().live().0 == 0 || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
         {
@@ -234,7 +241,9 @@ impl Dispatcher<'_, '_> {
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
-            Ok(Some(found)) if has_guests => return self.deliver_in_turn(found, (id, index, search), contents),
+            Ok(Some(found)) if has_guests && !matcher.is_gated() => {
+                return self.deliver_in_turn(found, (id, index, search), contents);
+            }
             Ok(Some(found)) => return self.deliver_found(found, (id, index, search)),
             Ok(None) => matcher.members.sleep(index),
             Err(Pause::Shared) => matcher.members.rotate(index, matcher.searches.unshare(search).unwrap_or(search)),

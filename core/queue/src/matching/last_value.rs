@@ -62,7 +62,7 @@ impl Matching {
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
-    while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, .. }), mut scan) =
+    while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, gate, .. }), mut scan) =
         cx.entries.scan(contents, cx.turn.oldest_resident, &mut steps)
     {
         let field = Field::header(key).unwrap_or(Field::Property(key));
@@ -73,7 +73,10 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             Err(_) => return Progress::Blocked,
         };
         let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
-        let older = if other.sequence() < added.sequence() { other } else { added };
+        let precedes =
+            |at: Position| gate.as_ref().is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())));
+        let age = |at: Position| (!precedes(at), at.sequence());
+        let older = if age(other) < age(added) { other } else { added };
         cx.entries.discard(older.level(), older.place_in(cx.entries), DiscardReason::Superseded, cx.turn);
         cx.entries.counts_mut().superseded += 1;
     }

@@ -3,6 +3,7 @@
 //! Only *awake* consumers take turns. Of those that share a search, one is woken, and it wakes the next when it has been
 //! served. So a message costs nothing for consumers that it is not offered to.
 
+use super::gate::Serving;
 use super::searches::SearchId;
 use super::sets::SmallSet;
 use crate::consumers::ConsumerId;
@@ -51,6 +52,7 @@ pub(super) struct Members {
     /// Those that wait for an index, and try again in each dispatch.
     deferred: SortedSet<Rank>,
     exclusive: Option<ConsumerId>,
+    serving: Serving,
     with_selector: u64,
     with_priority: u64,
     turns: u64,
@@ -78,7 +80,17 @@ impl Members {
     }
 
     pub(super) fn is_standby(&self, id: ConsumerId) -> bool {
-        self.exclusive.is_some_and(|exclusive| exclusive != id)
+        match self.serving {
+            Serving::All => self.exclusive.is_some_and(|exclusive| exclusive != id),
+            Serving::Exclusive => self.exclusive != Some(id),
+            Serving::Paused | Serving::Standby => true,
+        }
+    }
+
+    pub(super) fn set_serving(&mut self, serving: Serving) {
+        self.serving = serving;
+        self.resume_stalled();
+        self.wake_all();
     }
 
     pub(super) fn with_selector(&self) -> u64 {
@@ -126,12 +138,16 @@ impl Members {
         if let Some(id) = elected {
             self.wake(id);
         } else {
-            for member in self.all.iter().flatten() {
-                grow_to(&mut self.by_search, member.search).insert(member.rank);
-                self.awake.insert(member.rank);
-            }
+            self.wake_all();
         }
         elected
+    }
+
+    fn wake_all(&mut self) {
+        for member in self.all.iter().flatten() {
+            grow_to(&mut self.by_search, member.search).insert(member.rank);
+            self.awake.insert(member.rank);
+        }
     }
 
     pub(super) fn on_credit(&mut self, id: ConsumerId, further: u32) {

@@ -152,7 +152,9 @@ impl Matcher {
     pub(super) fn was_given_back(&self, peer: BrokerId, group: Digest, position: Position, scan: &Scan<'_>) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none())
             && self.groups.arrived_after_claim(position, group)
-            && scan.entries.origin(position.sequence()).is_some_and(|origin| scan.contents.has_visited(&origin, peer))
+            && scan.entries.origin(position.sequence()).is_some_and(|origin| {
+                Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
+            })
     }
 
     pub(crate) fn on_arrival(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {

@@ -146,6 +146,20 @@ impl Circumstances<'_> {
             Cause::GroupOwner { group, owner } => {
                 self.reserved("group-owner", &format!("the owner of group {}", quoted(group)), *owner)
             }
+            Cause::Home(home) => {
+                let why = match home {
+                    Some(home) => {
+                        format!("{next} waits for the queue's home, node {}, to choose a consumer", quoted(home))
+                    }
+                    None => format!("{next} waits for the cluster to give the queue a home"),
+                };
+                finding(
+                    "home",
+                    true,
+                    why,
+                    "check `packhorse status` for unreachable nodes, and the consumers on the others",
+                )
+            }
             Cause::GroupAtPeer(group) => {
                 let why = format!("{next} is reserved for the owner of group {} on another broker", quoted(group));
                 finding("group-owner", true, why, "it moves when the consumer there has credit or leaves")

@@ -29,7 +29,7 @@ pub fn setting_caution(setting: &PolicySetting, key: &str, text: &str) -> Option
             Some("a maximum of 0 turns the redelivery delay off; it does not mean no limit".into())
         }
         SettingKind::Millis if !key.to_ascii_lowercase().ends_with("ms") => duration_caution(text),
-        SettingKind::Queue | SettingKind::Property => name_caution(text),
+        SettingKind::Queue | SettingKind::Property | SettingKind::Node => name_caution(text),
         _ => None,
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Outgoing;
 use crate::content::peer_refusal;
+use crate::lanes::passage::Scope;
 use crate::lanes::selection::{Local, Rules};
 use crate::lanes::transit::relative;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
@@ -19,6 +20,8 @@ const IN_FLIGHT_BYTES: u64 = 12 << 20;
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Approximate size of a frame without its content.
 const FRAME_BYTES: u64 = 160;
+/// Follows the route of a lent message.
+const LENT: u8 = 1;
 
 #[derive(Debug)]
 pub(super) struct Download {
@@ -86,11 +89,16 @@ impl Outgoing {
     }
 
     fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>, lane_version: u16) {
-        let (mut route_before, mut route) = (None, Vec::new());
-        for message in batch {
+        let (mut route_before, mut route, mut was_lent) = (None, Vec::new(), false);
+        for mut message in batch {
+            let lends = rules.cargo.lends(&message.head);
             let before = message.origin.as_ref().map(|origin| &origin.route);
-            if route.is_empty() || route_before.as_ref() != before {
-                (route_before, route) = (before.cloned(), self.extend_route(env, rules, before));
+            if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
+                (route_before, route, was_lent) =
+                    (before.cloned(), self.extend_route(env, rules, before, lends), lends);
+            }
+            if lends {
+                (message.origin, self.has_lent) = (None, true);
             }
             if let Some((bytes, max)) = oversize(message.content.length(), message.overlay.as_deref(), &self.credit) {
                 let why = format!("too large: the message has {bytes} bytes, and the bridge's destination takes {max}");
@@ -106,8 +114,11 @@ impl Outgoing {
         }
     }
 
-    fn extend_route(&mut self, env: &Env<'_>, rules: &Rules, before: Option<&Bytes>) -> Vec<u8> {
+    fn extend_route(&mut self, env: &Env<'_>, rules: &Rules, before: Option<&Bytes>, lends: bool) -> Vec<u8> {
         let mut route = before.and_then(|route| Route::decode(route).ok()).unwrap_or(Route::new(rules.own, env.id));
+        if lends {
+            route.rebase(rules.own, env.id);
+        }
         if rules.local == Local::Finished {
             route.forgive_transfers();
         }
@@ -115,7 +126,9 @@ impl Outgoing {
             self.bounced_ms = Some(env.now_ms());
         }
         route.extend(rules.peer, rules.hops(&route));
-        route.encode()
+        let mut encoded = route.encode();
+        encoded.extend((lends || rules.cargo.scope == Scope::LentBy(rules.peer)).then_some(LENT));
+        encoded
     }
 
     #[cold]

@@ -181,7 +181,10 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
         let local = Consumer::new(mesh, A, "", 100);
         send(&mut mesh[A], [grouped(1, "g")]);
         mesh.pass(5_000);
-        assert_eq!([remote.numbers(mesh), local.numbers(mesh)], [[0], [1]]);
+        // In a cluster the first consumer keeps its role, as on one broker.
+        let is_cluster = mesh.options[A].network.cluster.is_some();
+        let expected = if is_cluster { [vec![0, 1], vec![]] } else { [vec![0], vec![1]] };
+        assert_eq!([remote.numbers(mesh), local.numbers(mesh)], expected);
     });
 }
 

@@ -1,0 +1,120 @@
+//! What a queue's home and loans allow over one pairing, and the reports by which two nodes agree on that.
+
+use super::Env;
+use super::pairing::Pairing;
+use packhorse_lane::wire::{CustodyReport, Frame};
+use packhorse_model::{BrokerId, Head, HeadFlags, Origin, QueueId, Sequence};
+
+/// Each visit derives it anew. The default restricts nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Passage {
+    pub(super) flow: Flow,
+    pub(super) cargo: Cargo,
+    pub(super) intake: Intake,
+    /// The queue has a home, or waits for one.
+    pub(super) is_homed: bool,
+    pub(super) report: CustodyReport,
+}
+
+/// When messages go to the peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Flow {
+    /// On demand, or because of a drain.
+    #[default]
+    Usual,
+    /// On demand, without a wait for local consumers.
+    Direct,
+    Pushed,
+    /// Not for now. The peer keeps its groups.
+    Withheld,
+    /// Not at all, and the peer loses its groups.
+    Bypassed,
+}
+
+/// Which messages go to the peer, and how.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cargo {
+    pub(super) scope: Scope,
+    pub(super) below: Option<Sequence>,
+    pub(super) includes_delayed: bool,
+    pub(super) lending: Lending,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    #[default]
+    All,
+    NotBorrowed,
+    LentBy(BrokerId),
+    NotLentBy(BrokerId),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Lending {
+    #[default]
+    Nothing,
+    Groups,
+    Everything,
+}
+
+/// What happens to the peer's messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Intake {
+    #[default]
+    Usual,
+    Deduplicated,
+    /// Lent messages ignore the queue's limits: what fills the queue may be waiting for them.
+    Unlimited,
+    /// They are coming back, which not even a drain prevents.
+    Returned,
+    Closed,
+}
+
+impl Intake {
+    pub(super) fn ignores_limits(self) -> bool {
+        matches!(self, Intake::Unlimited | Intake::Returned)
+    }
+}
+
+impl Cargo {
+    #[inline]
+    pub(super) fn includes(&self, own: BrokerId, sequence: Sequence, origin: Option<&Origin>) -> bool {
+        let lender = || Origin::lender(&origin?.route);
+        self.below.is_none_or(|below| sequence < below)
+            && match self.scope {
+                Scope::All => true,
+                Scope::NotBorrowed => lender().is_none_or(|node| node == own),
+                Scope::LentBy(node) => lender() == Some(node),
+                Scope::NotLentBy(node) => lender() != Some(node),
+            }
+    }
+
+    pub(super) fn lends(&self, head: &Head) -> bool {
+        self.lending == Lending::Everything || self.lending == Lending::Groups && head.flags.has(HeadFlags::GROUPED)
+    }
+}
+
+/// The latest report in each direction, with the id that the peer's queue had then.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    pub(super) heard: Option<(QueueId, CustodyReport)>,
+    told: Option<(QueueId, CustodyReport)>,
+}
+
+impl Pairing {
+    pub(super) fn heard(&self) -> Option<CustodyReport> {
+        self.reports.heard.filter(|(queue, _)| *queue == self.remote_id && self.remote_exists).map(|(_, report)| report)
+    }
+
+    pub(super) fn says(&self, what: fn(CustodyReport) -> bool) -> bool {
+        self.heard().is_some_and(what)
+    }
+
+    /// It must precede the visit's confirms: a lender takes the latest report to cover all that is confirmed.
+    pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
+        let (target, report) = (self.remote_id, self.passage.report);
+        if self.is_node() && self.remote_exists && self.reports.told.replace((target, report)) != self.reports.told {
+            env.shared.outlets.send(Some(self.session.id), &Frame::Custody { source: env.id, target, report });
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Exclusive consumers, groups, last values and duplicate ids across the nodes of a cluster.
+
+use super::fairness::clusters;
+use super::{A, B, C, fresh, send};
+use crate::matching::{grouped, tagged};
+use crate::world::{self, Mesh, Msg, meshes};
+use packhorse_amqp10::codec::{self, ValueWriter};
+use packhorse_amqp10::message::Section;
+use packhorse_broker::{Command, NetworkCommand, Reply, SettingsCommand};
+use packhorse_model::PolicyPatch;
+
+const EXCLUSIVE: &str = "q?consumer.exclusive=true";
+
+#[derive(Clone, Copy)]
+struct Consumer {
+    node: usize,
+    c: world::C,
+    link: usize,
+}
+
+impl Consumer {
+    fn new(mesh: &mut Mesh, node: usize, address: &str, credit: u32) -> Consumer {
+        let c = mesh[node].client(&format!("{node}/{credit}"));
+        let link = mesh[node][c].receiver(address, credit);
+        mesh.pass(300);
+        Consumer { node, c, link }
+    }
+
+    fn numbers(self, mesh: &Mesh) -> Vec<u64> {
+        mesh[self.node][self.c].numbers(self.link)
+    }
+
+    fn accept_all(self, mesh: &mut Mesh) {
+        mesh[self.node][self.c].accept_all(self.link);
+        mesh.pass(300);
+    }
+}
+
+fn ask(mesh: &mut Mesh, node: usize, command: Command) {
+    let id = mesh[node].command(0, command);
+    mesh.pass(100);
+    let reply = mesh[node].reply(id);
+    assert!(!matches!(reply, None | Some(Reply::Refused(_))), "{reply:?}");
+}
+
+fn declare(mesh: &mut Mesh, settings: &[(&str, &str)]) {
+    let mut own = PolicyPatch::default();
+    settings.iter().for_each(|(name, value)| own.set(name, value).unwrap());
+    ask(mesh, A, Command::Settings(SettingsCommand::Declare { name: "q".into(), own }));
+}
+
+fn isolate(mesh: &mut Mesh, node: usize) {
+    mesh.isolated.push(node);
+    mesh.cut(node);
+    mesh.pass(100);
+}
+
+fn heal(mesh: &mut Mesh) {
+    mesh.isolated.clear();
+    mesh.pass(10_000);
+}
+
+fn identified(number: u64, id: &str) -> Msg {
+    let mut sections = Vec::new();
+    codec::put_descriptor(&mut sections, Section::ApplicationProperties.code().into());
+    ValueWriter::map(&mut sections, |map| {
+        ["_AMQ_DUPL_ID", id].iter().for_each(|text| codec::put_string(map.next(), text))
+    });
+    Msg::new(number).sections(&sections)
+}
+
+#[test]
+fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order() {
+    for home in ["", "a", "c"] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", home)]);
+            let [first, second] =
+                [(B, 60), (C, 500)].map(|(node, credit)| Consumer::new(mesh, node, EXCLUSIVE, credit));
+            let plain = [A, B].map(|node| Consumer::new(mesh, node, "q", 99));
+            mesh[A].fill("q", 0..100);
+            mesh.pass(3_000);
+            assert_eq!([first.numbers(mesh), second.numbers(mesh)], [Vec::from_iter(0..60), vec![]]);
+            (0..10).for_each(|at| mesh[B][first.c].accept(first.link, at));
+            mesh[B][first.c].close();
+            mesh.pass(500);
+            assert_eq!(second.numbers(mesh), Vec::from_iter(10..100));
+            assert_eq!(plain.map(|it| it.numbers(mesh).len()), [0, 0]);
+        });
+    }
+}
+
+#[test]
+fn a_partition_makes_no_second_owner() {
+    clusters(|mesh| {
+        declare(mesh, &[]);
+        isolate(mesh, C);
+        [(B, 0..5), (C, 5..10)].into_iter().for_each(|(node, numbers)| mesh[node].fill("q", numbers));
+        let [cut_off, owner] = [C, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 99));
+        mesh.pass(5_000);
+        assert_eq!([owner.numbers(mesh), cut_off.numbers(mesh)], [Vec::from_iter(0..5), vec![]]);
+        assert!(mesh[C].alarms().contains(&"home-unreachable"));
+        heal(mesh);
+        assert_eq!([owner.numbers(mesh), cut_off.numbers(mesh)], [Vec::from_iter(0..10), vec![]]);
+        assert_eq!(mesh[C].alarms(), [""; 0]);
+    });
+}
+
+#[test]
+fn later_messages_wait_for_those_on_a_node_that_is_down() {
+    for (home, address, restarts_sender) in
+        [("", "q", false), ("", "q", true), ("a", "q", true), ("a", EXCLUSIVE, true)]
+    {
+        clusters(|mesh| {
+            declare(mesh, &[("home", home)]);
+            let owner = Consumer::new(mesh, B, address, 5);
+            send(mesh, A, "q", (0..10).map(|n| if address == "q" { grouped(n, "g") } else { Msg::new(n) }));
+            mesh.pass(500);
+            let next = Consumer::new(mesh, C, address, 99);
+            assert_eq!(owner.numbers(mesh), [0, 1, 2, 3, 4]);
+            isolate(mesh, B);
+            mesh.crash(B);
+            if restarts_sender {
+                mesh.crash(A);
+            }
+            mesh.pass(40_000);
+            assert_eq!(next.numbers(mesh), []);
+            assert!(mesh[A].alarms().contains(&"order-held"));
+            heal(mesh);
+            assert_eq!(next.numbers(mesh), Vec::from_iter(0..10));
+        });
+    }
+}
+
+#[test]
+fn a_group_keeps_its_order_if_a_node_crashes_while_it_returns() {
+    for (turns, node) in (0..20).step_by(3).flat_map(|turns| [(turns, A), (turns, B)]) {
+        clusters(|mesh| {
+            let owner = Consumer::new(mesh, B, "q", 5);
+            send(mesh, A, "q", (0..10).map(|n| grouped(n, "g")));
+            mesh.pass(500);
+            mesh[B].kill(owner.c);
+            (0..turns).for_each(|_| _ = mesh.turn());
+            mesh.crash(node);
+            let next = [B, C].map(|node| Consumer::new(mesh, node, "q", 99));
+            mesh.pass(3_000);
+            let mut got = next.map(|it| it.numbers(mesh));
+            got.sort();
+            assert_eq!(got, [vec![], Vec::from_iter(0..10)], "{turns} {node}");
+        });
+    }
+}
+
+#[test]
+fn a_drain_sends_a_group_after_its_first_messages() {
+    clusters(|mesh| {
+        let owner = Consumer::new(mesh, C, "q", 5);
+        send(mesh, A, "q", (0..10).map(|n| grouped(n, "g")));
+        mesh.pass(500);
+        let next = Consumer::new(mesh, B, "q", 99);
+        mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+        assert_eq!((mesh.cluster(A).drained, mesh.depths("q")), (true, vec![0, 0, 10]));
+        isolate(mesh, A);
+        mesh[C].kill(owner.c);
+        mesh.pass(1_000);
+        assert_eq!(next.numbers(mesh), Vec::from_iter(0..10));
+    });
+}
+
+#[test]
+fn the_last_value_is_the_last_of_all_nodes() {
+    clusters(|mesh| {
+        declare(mesh, &[("last_value_key", "x")]);
+        for (number, node) in (0..).zip([A, B, C, B, A, C]) {
+            send(mesh, node, "q", [tagged(number, number % 2)]);
+            mesh.run();
+        }
+        assert_eq!(mesh.consume(B, "q", 500), fresh([4, 5]));
+    });
+}
+
+#[test]
+fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "b")]);
+        for (number, node) in (0..).zip([A, B, C]) {
+            send(mesh, node, "q", [identified(number, "small"), identified(10 + number, "large").length(1_100_000)]);
+            mesh.run();
+        }
+        let brief = Consumer::new(mesh, C, "q", 9);
+        mesh[C][brief.c].close();
+        send(mesh, C, "parked", [identified(20, "small")]);
+        mesh.pass(100);
+        ask(mesh, C, Command::QueueMove { from: "parked".into(), to: "q".into(), limit: 1 });
+        assert_eq!(mesh.consume(A, "q", 500), fresh([0, 10, 20]));
+    });
+}
+
+#[test]
+fn a_full_home_takes_its_messages_back() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")]);
+        let first = Consumer::new(mesh, B, "q", 5);
+        for (node, numbers) in [(A, 0..5), (C, 5..10), (C, 10..15)] {
+            mesh[node].fill("q", numbers);
+            mesh.pass(300);
+        }
+        mesh[B][first.c].close();
+        assert_eq!(mesh.consume(C, "q", 1_500), fresh(0..15));
+    });
+}
+
+#[test]
+fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        let local = Consumer::new(mesh, A, "q", 2);
+        mesh[B].fill("q", 0..10);
+        mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+        mesh[B].fill("q", 10..20);
+        assert!(!mesh.cluster(A).drained);
+        mesh[A][local.c].close();
+        mesh.pass(500);
+        assert_eq!((mesh.cluster(A).drained, mesh.depths("q")), (true, vec![0, 20, 0]));
+        isolate(mesh, A);
+        let remote = Consumer::new(mesh, C, "q", 12);
+        remote.accept_all(mesh);
+        assert_eq!(remote.numbers(mesh), Vec::from_iter(0..12));
+        mesh[B].fill("other", 0..1);
+        assert_eq!(mesh.consume(C, "other?exclusive=true", 500), fresh([0]), "the arbiter has moved too");
+        mesh.crash(A);
+        heal(mesh);
+        assert_eq!((mesh.depths("q"), mesh.consume(B, "q", 500)), (vec![8, 0, 0], fresh(12..20)));
+    });
+}
+
+#[test]
+fn a_crash_during_a_handover_keeps_the_order() {
+    for (turns, node) in (2..40).step_by(5).flat_map(|turns| [(turns, A), (turns, B)]) {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            mesh[B].fill("q", 0..10);
+            mesh.run();
+            mesh[A].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
+            (0..turns).for_each(|_| _ = mesh.turn());
+            mesh[B].fill("q", 10..20);
+            mesh.crash(node);
+            assert_eq!(mesh.consume(C, "q", 3_000), fresh(0..20), "{turns} {node}");
+        });
+    }
+}
+
+#[test]
+fn nodes_hold_messages_for_an_unreachable_home_until_it_is_abandoned() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        isolate(mesh, A);
+        mesh[B].fill("q", 0..5);
+        assert_eq!(mesh.consume(B, "q", 5_000), []);
+        assert!(mesh[B].alarms().contains(&"home-unreachable"));
+        ask(mesh, B, Command::Network(NetworkCommand::AbandonPeer("a".into())));
+        assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..5));
+    });
+}
+
+#[test]
+fn a_poll_finds_the_message_that_was_just_sent_to_its_node() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        let poller = Consumer::new(mesh, B, "q", 0);
+        for number in 0..3 {
+            mesh[B].fill("q", [number]);
+            mesh[B][poller.c].credit(poller.link, 1);
+            mesh[B][poller.c].drain(poller.link);
+            mesh.pass(200);
+            assert_eq!(poller.numbers(mesh), Vec::from_iter(0..=number));
+        }
+    });
+}
+
+#[test]
+fn a_home_ends_after_its_exclusive_consumer() {
+    clusters(|mesh| {
+        assert_eq!(mesh.consume(B, EXCLUSIVE, 500), []);
+        mesh[A].fill("q", 0..1);
+        assert_eq!((mesh.depths("q"), mesh.consume(C, "q", 31_000)), (vec![0, 1, 0], fresh([0])));
+        mesh[A].fill("q", 1..2);
+        assert_eq!(mesh.depths("q"), [1, 0, 0]);
+    });
+}
+
+#[test]
+fn beside_an_older_version_each_node_decides_for_itself() {
+    meshes(2, |mesh| {
+        mesh.lane_version = Some(3);
+        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        let consumers = [A, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 9));
+        [A, B].into_iter().for_each(|node| mesh[node].fill("q", [node as u64]));
+        mesh.pass(500);
+        assert_eq!(consumers.map(|it| it.numbers(mesh)), [[0], [1]]);
+    });
+}

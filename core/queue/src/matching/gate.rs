@@ -1,0 +1,138 @@
+//! What a node of a cluster may deliver when another node decides the order, or holds earlier messages.
+
+use super::groups::Owner;
+use crate::entry::State;
+use crate::indexed::IndexedEntries;
+use alloc::vec::Vec;
+use packhorse_model::{BrokerId, HeadFlags, Origin, QueueKind, Sequence};
+
+/// Which of a queue's own consumers get messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Serving {
+    /// All, as on a single broker.
+    #[default]
+    All,
+    /// Only an exclusive one.
+    Exclusive,
+    /// None for now. They keep their groups.
+    Paused,
+    /// None, and they lose their groups.
+    Standby,
+}
+
+/// Who may take a group that has no owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Claimant {
+    /// Any consumer or peer.
+    #[default]
+    Anyone,
+    /// Only this peer.
+    Peer(BrokerId),
+    /// No consumer and no peer.
+    Nobody,
+}
+
+/// Limits on a queue's deliveries. The default has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gate {
+    /// The queue has a home node, or waits for one.
+    pub is_homed: bool,
+    /// The home, if that is known.
+    pub home: Option<BrokerId>,
+    /// Which consumers get messages.
+    pub serving: Serving,
+    /// They get only those that this node has lent.
+    pub only_from: Option<BrokerId>,
+    /// They get none that these nodes have lent.
+    pub returning_to: Vec<BrokerId>,
+    /// Who may take a group that has no owner.
+    pub claimant: Claimant,
+}
+
+impl Gate {
+    /// Returns the gate of a queue that waits for a home.
+    pub fn closed() -> Gate {
+        Gate { is_homed: true, serving: Serving::Paused, ..Gate::default() }
+    }
+
+    /// Returns whether the settings or an exclusive consumer call for a home.
+    pub fn wants_home(queue: &IndexedEntries) -> bool {
+        let policy = queue.policy();
+        (policy.home.is_some()
+            || policy.exclusive
+            || queue.matching().keeps_last_values()
+            || queue.exclusive_consumer().is_some())
+            && queue.id().kind() == QueueKind::Queue
+            && !queue.id().is_transient()
+    }
+
+    /// Returns a queue's gate, unless that is the default.
+    pub fn of(queue: &IndexedEntries) -> Option<&Gate> {
+        queue.matching().matcher.as_ref()?.gate.as_deref()
+    }
+
+    /// Puts the gate in force from the next dispatch on.
+    pub fn install(self, queue: &mut IndexedEntries) {
+        let (matching, entries, consumers) = queue.split_matching();
+        let matcher = matching.require_matcher(entries, consumers);
+        if self.serving == Serving::Standby {
+            matcher.members.iter().for_each(|(id, _)| matcher.groups.disown(Owner::Consumer(id)));
+        }
+        matcher.members.set_serving(self.serving);
+        matcher.searches.restart();
+        (matcher.gate, matcher.has_news) = ((self != Gate::default()).then(|| self.into()), true);
+    }
+
+    /// Returns whether a queue's gate keeps an entry from all of its consumers.
+    pub fn blocks(queue: &IndexedEntries, sequence: Sequence) -> bool {
+        Gate::of(queue).is_some_and(|gate| {
+            matches!(gate.serving, Serving::Paused | Serving::Standby) || !gate.admits(queue.reader().origin(sequence))
+        })
+    }
+
+    pub(super) fn restricts(&self) -> bool {
+        self.serving != Serving::All
+            || self.only_from.is_some()
+            || !self.returning_to.is_empty()
+            || self.claimant != Claimant::Anyone
+    }
+
+    pub(super) fn admits(&self, origin: Option<Origin>) -> bool {
+        let lender = origin.and_then(|origin| Origin::lender(&origin.route));
+        (self.only_from.is_none() || self.only_from == lender)
+            && lender.is_none_or(|node| !self.returning_to.contains(&node))
+    }
+
+    pub(super) fn may_claim(&self, taker: Owner) -> bool {
+        self.claimant == Claimant::Anyone || taker.peer().map(Claimant::Peer) == Some(self.claimant)
+    }
+
+    /// Returns whether an entry has passed another home, which makes it older than all that have not.
+    pub(super) fn precedes(&self, origin: Option<Origin>) -> bool {
+        let lender = origin.and_then(|origin| Origin::lender(&origin.route));
+        lender.is_some() && (self.home.is_none() || lender == self.only_from)
+    }
+}
+
+/// The entries that other nodes have lent to a queue.
+#[derive(Clone, Copy, Debug)]
+pub struct Borrowed<'a>(pub &'a IndexedEntries);
+
+impl Borrowed<'_> {
+    /// Returns the lender of each run of such entries.
+    pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
+        self.0.origins().iter_from(0).filter_map(|run| Origin::lender(&run.tag))
+    }
+
+    /// Returns a lender's first entry that no consumer or transaction holds, and whether it is known to be in a group.
+    pub fn first_waiting(self, lender: BrokerId, includes_delayed: bool) -> Option<(Sequence, bool)> {
+        let runs = self.0.origins().iter_from(0).filter(|run| Origin::lender(&run.tag) == Some(lender));
+        runs.flat_map(|run| run.keys()).find_map(|sequence| {
+            let Some((level, place, state)) = self.0.find_live(sequence) else { return Some((sequence, false)) };
+            let waits = matches!(state, State::Staged | State::Available | State::Moving)
+                || includes_delayed && self.0.due_ms(level, sequence).is_some();
+            waits.then(|| (sequence, self.0.slot(level, place).packed.head().flags.has(HeadFlags::GROUPED)))
+        })
+    }
+}
