@@ -198,12 +198,13 @@ impl<'a> ClusterXa<'a> {
                     self.announce(from);
                 }
                 let response = result.ok().and_then(|payload| Response::decode(&payload).ok());
+                let has_more = matches!(response, Some(Response::Page { more: true, .. }));
                 match (self.state.searches.get_mut(&token), response.unwrap_or(Response::Failed)) {
                     (Some(search), response) => search.on_response(self.branches.cx, from, response),
                     (None, Response::Duplicates(hashes)) => drop(self.branches.fail_duplicates(hashes)),
                     _ => {}
                 }
-                self.advance(token);
+                if has_more { self.ask(token) } else { self.advance(token) }
             }
             _ => {}
         }

@@ -13,7 +13,7 @@ use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Cause, Completed, Control, Input, ReplyTo, Start};
 
 /// Keeps a response below the size limit of calls.
-const MAX_XIDS: u32 = 4096;
+const MAX_XIDS: u32 = 1024;
 
 impl ClusterXa<'_> {
     pub(super) fn serve(&mut self, caller: Caller, payload: &[u8]) {
