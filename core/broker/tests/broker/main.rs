@@ -9,6 +9,7 @@ mod address_options;
 mod address_settings;
 mod addresses;
 mod admin;
+mod any_node;
 mod attach;
 mod authentication;
 mod blocked;

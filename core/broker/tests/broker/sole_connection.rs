@@ -10,13 +10,17 @@ const REFUSED: [&str; 2] = ["open", "close amqp:invalid-field"];
 
 /// Writes everything up to `begin`, for the container `app`.
 fn dial(world: &mut World, user: &str, policy: u32) -> P {
+    dial_as(world, "app", user, policy)
+}
+
+pub(crate) fn dial_as(world: &mut World, container_id: &str, user: &str, policy: u32) -> P {
     let mut properties = Vec::new();
     ValueWriter::map(&mut properties, |map| {
         put_symbol(map.next(), "sole-connection-enforcement-policy");
         put_uint(map.next(), policy);
     });
     let open = Open {
-        container_id: "app",
+        container_id,
         desired_capabilities: Symbols::one("sole-connection-for-container"),
         properties: Map::from_encoded(&properties, &Limits::default()).ok().filter(|_| policy > 0),
         ..Open::default()
@@ -29,7 +33,7 @@ fn dial(world: &mut World, user: &str, policy: u32) -> P {
     p
 }
 
-fn frames(world: &mut World, p: P) -> Vec<String> {
+pub(crate) fn frames(world: &mut World, p: P) -> Vec<String> {
     world.run();
     world[p]
         .said()

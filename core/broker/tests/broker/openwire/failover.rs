@@ -1,5 +1,7 @@
 //! What a `failover:` client replays on a new socket.
 
+pub(super) mod roaming;
+
 use super::client::*;
 use super::consuming::consuming;
 use super::transactions::work;

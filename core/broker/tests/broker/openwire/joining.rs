@@ -1,6 +1,7 @@
 //! Sending to a topic on a node that has not joined its cluster.
 
 use super::client::*;
+use super::failover::roaming::connect_at;
 use crate::topics::{DURABLE, TOPIC};
 use crate::world::meshes;
 use packhorse_openwire::TransactionOperation::{Begin, CommitOnePhase};
@@ -33,7 +34,7 @@ fn a_durable_consumer_is_acknowledged_when_the_other_node_knows_it() {
     meshes(2, |mesh| {
         (0..2).for_each(|node| mesh.join(node, "main", "secret"));
         mesh.pass(5_000);
-        let mut jms = Jms::connect(&mut mesh[0], "c");
+        let mut jms = connect_at(mesh, 0, "c");
         let durable = ConsumerInfo { subscription_name: Some("s".into()), ..consume(TOPIC, 9) };
         let id = jms.request(&mut mesh[0], durable);
         assert_eq!(jms.result(&mut mesh[0], id), PENDING);
@@ -46,10 +47,10 @@ fn a_durable_consumer_is_acknowledged_when_the_other_node_knows_it() {
 fn a_wildcard_consumer_works_on_a_node_that_lacks_the_messages() {
     meshes(2, |mesh| {
         (0..2).for_each(|node| mesh.join(node, "main", "secret"));
-        let mut producer = Jms::connect(&mut mesh[0], "ID:p");
+        let mut producer = connect_at(mesh, 0, "ID:p");
         producer.fill(&mut mesh[0], "orders.old", [1]);
         mesh.pass(1_000);
-        let mut jms = Jms::connect(&mut mesh[1], "ID:w");
+        let mut jms = connect_at(mesh, 1, "ID:w");
         jms.ok(&mut mesh[1], consume("orders.>", 9));
         mesh.pass(1_000);
         producer.fill(&mut mesh[0], "orders.new", [2]);

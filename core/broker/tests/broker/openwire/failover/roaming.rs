@@ -1,0 +1,117 @@
+//! Client ids, joins and replays at another node of a cluster.
+
+use crate::any_node::xa::{clusters, heal, isolate};
+use crate::openwire::client::*;
+use crate::world::Mesh;
+use packhorse_openwire::TransactionOperation::{self, *};
+use packhorse_openwire::{Command, ConnectionInfo, Message, ProducerInfo, SessionId, SessionInfo};
+
+const STEPS: [TransactionOperation; 3] = [End, Prepare, CommitTwoPhase];
+
+fn call<'a>(mesh: &mut Mesh, node: usize, jms: &mut Jms, command: impl Into<Command<'a>>) -> String {
+    let id = jms.request(&mut mesh[node], command);
+    mesh.run();
+    if jms.result(&mut mesh[node], id) == PENDING {
+        mesh.pass(6_000);
+    }
+    jms.result(&mut mesh[node], id).into()
+}
+
+/// As [`Jms::connect`], while the other nodes run too, because they must consent to the client id.
+pub(in crate::openwire) fn connect_at(mesh: &mut Mesh, node: usize, name: &'static str) -> Jms {
+    log_in(mesh, node, name, false)
+}
+
+fn log_in(mesh: &mut Mesh, node: usize, name: &'static str, failover_reconnect: bool) -> Jms {
+    let mut jms = Jms::negotiated(&mut mesh[node], name);
+    assert_eq!(call(mesh, node, &mut jms, ConnectionInfo { failover_reconnect, ..login(name) }), OK);
+    jms.tell(&mut mesh[node], SessionInfo { session_id: SessionId { connection_id: name.into(), value: 1 } });
+    jms.ok(&mut mesh[node], ProducerInfo { producer_id: producer(1), ..ProducerInfo::default() });
+    jms
+}
+
+fn run(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, steps: &[TransactionOperation]) -> String {
+    assert_eq!(call(mesh, node, jms, txn(Begin, branch(name))), OK);
+    jms.tell(&mut mesh[node], Message { transaction_id: branch(name), ..message("out", 9) });
+    mesh.run();
+    Vec::from_iter(steps.iter().map(|step| call(mesh, node, jms, txn(*step, branch(name))))).join(", ")
+}
+
+#[test]
+fn a_client_id_moves_when_its_holder_has_closed() {
+    clusters(2, |mesh| {
+        let (mut holder, mut rival) = (connect_at(mesh, 0, "c"), Jms::negotiated(&mut mesh[1], "d"));
+        let info = || ConnectionInfo { client_id: Some("c".into()), ..login("d") };
+        assert_eq!(call(mesh, 1, &mut rival, info()), "javax.jms.InvalidClientIDException");
+        holder.close(&mut mesh[0]);
+        assert_eq!(call(mesh, 1, &mut rival, info()), OK);
+    });
+}
+
+#[test]
+fn a_replay_fences_the_old_socket_and_is_answered_from_what_the_owner_knows() {
+    for done in 0..=3 {
+        clusters(2, |mesh| {
+            let mut old = connect_at(mesh, 0, "c");
+            run(mesh, 0, &mut old, "x", &STEPS[..done]);
+            let mut new = log_in(mesh, 1, "c", true);
+            assert!(old.is_closed(&mut mesh[0]));
+            let expected = if done < 2 { "ok, xa 101, xa -4" } else { "ok, vote 0, ok" };
+            assert_eq!(run(mesh, 1, &mut new, "x", &STEPS), expected);
+            assert_eq!(mesh.depths("out"), [u64::from(done >= 2), 0]);
+        });
+    }
+}
+
+#[test]
+fn a_replay_fails_while_the_owner_is_down_and_a_new_branch_does_not() {
+    clusters(2, |mesh| {
+        let mut old = connect_at(mesh, 0, "c");
+        run(mesh, 0, &mut old, "x", &STEPS[..2]);
+        isolate(mesh, 0);
+        mesh.crash(0);
+        let mut new = log_in(mesh, 1, "c", true);
+        assert_eq!(run(mesh, 1, &mut new, "x", &STEPS), "xa -7, xa -7, xa -7");
+        assert_eq!(run(mesh, 1, &mut new, "y", &STEPS), "ok, vote 0, ok");
+        assert_eq!(call(mesh, 1, &mut new, txn(Recover, None)), "xa -7");
+        heal(mesh);
+        assert_eq!(call(mesh, 1, &mut new, txn(Recover, None)), "1 xids");
+        assert_eq!(call(mesh, 1, &mut new, txn(CommitTwoPhase, branch("x"))), OK);
+        assert_eq!(mesh.depths("out"), [1, 1]);
+    });
+}
+
+#[test]
+fn a_join_begins_no_second_branch_even_after_the_owner_has_lost_the_first() {
+    clusters(2, |mesh| {
+        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        run(mesh, 0, &mut first, "x", &[End]);
+        assert_eq!(call(mesh, 1, &mut second, txn(Begin, branch("x"))), "xa -6");
+        mesh.crash(0);
+        assert_eq!(call(mesh, 1, &mut second, txn(Begin, branch("x"))), "xa 101");
+    });
+}
+
+#[test]
+fn one_scan_lists_more_branches_than_a_call_carries() {
+    crate::world::mesh(
+        0,
+        2,
+        |_, _| {},
+        |mesh| {
+            let mut owner = connect_at(mesh, 0, "c");
+            for number in 1..=1_050 {
+                let name = number.to_string();
+                owner.tell(&mut mesh[0], txn(Begin, branch(&name)));
+                owner.tell(&mut mesh[0], Message { transaction_id: branch(&name), ..message("out", 9) });
+                [End, Prepare].into_iter().for_each(|step| owner.tell(&mut mesh[0], txn(step, branch(&name))));
+                if number % 50 == 0 {
+                    mesh[0].run();
+                }
+            }
+            (0..2).for_each(|node| mesh.join(node, "main", "secret"));
+            let mut manager = connect_at(mesh, 1, "d");
+            assert_eq!(call(mesh, 1, &mut manager, txn(Recover, None)), "1050 xids");
+        },
+    );
+}
