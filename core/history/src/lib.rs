@@ -8,6 +8,7 @@
 mod binary;
 pub mod body;
 mod checker;
+mod cluster;
 mod encode;
 mod error;
 mod event;
@@ -20,6 +21,7 @@ mod words;
 
 pub use binary::BinaryWriter;
 pub use checker::{Options, Spread, check_files, check_network};
+pub use cluster::{ClusterChecks, ClusterOracle, Definitions};
 pub use encode::VERSION;
 pub use error::HistoryError;
 pub use event::{BrokerChange, Counters, Event, Header, MessageId, XaVerb};

@@ -2,6 +2,7 @@
 //! kill.
 
 mod binary;
+mod cluster;
 mod format;
 mod operators;
 mod planted;

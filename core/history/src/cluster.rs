@@ -1,0 +1,213 @@
+//! The oracle for the rules that make a cluster one broker: single owners, group order, bounded waiting and equal
+//! catalogs.
+//!
+//! Messages are numbered in the order of sending. Times are in microseconds, and all clients share one clock.
+
+use packhorse_model::{SortedMap, SortedSet, sort_by};
+use std::ops::Range;
+
+/// The definitions in force on one node: the name of each, and a text that describes it.
+pub type Definitions = SortedMap<String, String>;
+
+#[derive(Debug, Default)]
+struct Message {
+    queue: &'static str,
+    /// The connection that sent it. Order is promised per connection.
+    sender: u32,
+    group: Option<String>,
+    confirmed_at: Option<u64>,
+    is_delivered: bool,
+    is_acknowledged: bool,
+    is_consumed: bool,
+}
+
+/// The highest numbers among the messages of one sender and group.
+#[derive(Debug, Default)]
+struct Progress {
+    delivered: u64,
+    acknowledged: u64,
+    by_consumer: SortedMap<u32, u64>,
+}
+
+/// A period without faults, in which waiting is bounded.
+#[derive(Clone, Copy, Debug)]
+struct Calm {
+    since: u64,
+    limit: u64,
+    first_message: u64,
+}
+
+/// How much a [`ClusterOracle`] has checked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterChecks {
+    /// Deliveries whose order was checked.
+    pub ordered: u64,
+    /// Periods in which a connection is known to have had a client id.
+    pub client_ids: u64,
+    /// Messages whose waiting time was checked.
+    pub timed: u64,
+    /// The longest of these times.
+    pub longest_wait_us: u64,
+}
+
+/// What the clients of a cluster have sent, received and owned.
+#[derive(Debug, Default)]
+pub struct ClusterOracle {
+    messages: Vec<Message>,
+    progress: SortedMap<(u32, String), Progress>,
+    /// For each group and client id, the periods in which a connection is known to have owned it.
+    owners: SortedMap<String, Vec<(Range<u64>, u32)>>,
+    calm: Option<Calm>,
+    defined: SortedSet<String>,
+    checks: ClusterChecks,
+    violations: Vec<String>,
+}
+
+impl ClusterOracle {
+    /// Returns the number of a message that is about to be sent. A group has one consumer at a time and keeps its
+    /// order; an exclusive queue is one group. A message without a group has a bounded wait instead.
+    pub fn send(&mut self, queue: &'static str, group: Option<&str>, sender: u32) -> u64 {
+        let group = group.map(|group| format!("group {group} of {queue}"));
+        self.messages.push(Message { queue, sender, group, ..Message::default() });
+        self.messages.len() as u64 - 1
+    }
+
+    /// Records the confirm of a send.
+    pub fn confirm(&mut self, number: u64, now: u64) {
+        self.messages[number as usize].confirmed_at = Some(now);
+    }
+
+    /// Returns whether a message is confirmed and has not been delivered.
+    pub fn is_waiting(&self, number: u64) -> bool {
+        let message = &self.messages[number as usize];
+        message.confirmed_at.is_some() && !message.is_delivered
+    }
+
+    /// Records a delivery to the connection `consumer`. Returns false if there is no such message.
+    pub fn deliver(&mut self, number: u64, consumer: u32, now: u64) -> bool {
+        if number >= self.messages.len() as u64 {
+            self.violations.push(format!("phantom: message {number} was delivered, but never sent"));
+            return false;
+        }
+        self.check_wait(number, now);
+        let message = &mut self.messages[number as usize];
+        let is_first = !std::mem::replace(&mut message.is_delivered, true);
+        let Some(group) = &message.group else { return true };
+        let progress = self.progress.entry((message.sender, group.clone())).or_default();
+        // A new owner may get messages again, beginning with the oldest one that is not acknowledged.
+        let ahead = [
+            progress.by_consumer.insert(consumer, number),
+            is_first.then_some(progress.delivered),
+            (!message.is_acknowledged).then_some(progress.acknowledged),
+        ];
+        if let Some(later) = ahead.into_iter().flatten().find(|other| *other > number) {
+            self.violations.push(format!("order: in {group}, message {number} came after {later}, at {now} µs"));
+        }
+        progress.delivered = progress.delivered.max(number);
+        self.checks.ordered += 1;
+        true
+    }
+
+    /// Records that an acknowledgement is about to be sent. Consumers must acknowledge in the order of delivery.
+    pub fn acknowledge(&mut self, number: u64) {
+        let message = &mut self.messages[number as usize];
+        message.is_acknowledged = true;
+        if let Some(group) = &message.group {
+            let progress = self.progress.entry((message.sender, group.clone())).or_default();
+            progress.acknowledged = progress.acknowledged.max(number);
+        }
+    }
+
+    /// Records the confirm of an acknowledgement. It proves that the consumer owned the message's group during `held`,
+    /// from the delivery until it sent the acknowledgement.
+    pub fn consume(&mut self, number: u64, consumer: u32, held: Range<u64>) {
+        let message = &mut self.messages[number as usize];
+        if std::mem::replace(&mut message.is_consumed, true) {
+            self.violations.push(format!("duplicate: message {number} of {} was consumed twice", message.queue));
+        }
+        if let Some(group) = &message.group {
+            self.owners.entry(group.clone()).or_default().push((held, consumer));
+        }
+    }
+
+    /// Records that a connection had an exclusive client id, from its login until it sent a request that succeeded.
+    pub fn use_client_id(&mut self, id: &str, connection: u32, period: Range<u64>) {
+        self.owners.entry(format!("client id {id}")).or_default().push((period, connection));
+        self.checks.client_ids += 1;
+    }
+
+    /// Begins a period in which a message may wait for at most `limit`. With `only_new`, earlier messages are exempt.
+    pub fn begin_calm(&mut self, now: u64, limit: u64, only_new: bool) {
+        let first_message = if only_new { self.messages.len() as u64 } else { 0 };
+        self.calm = Some(Calm { since: now, limit, first_message });
+    }
+
+    /// Ends that period, and checks the messages that still wait.
+    pub fn end_calm(&mut self, now: u64) {
+        for number in 0..self.messages.len() as u64 {
+            if self.is_waiting(number) {
+                self.check_wait(number, now);
+            }
+        }
+        self.calm = None;
+    }
+
+    fn check_wait(&mut self, number: u64, now: u64) {
+        let Some(Calm { since, limit, .. }) = self.calm.filter(|calm| number >= calm.first_message) else { return };
+        let Message { queue, group: None, is_delivered: false, confirmed_at, .. } = self.messages[number as usize]
+        else {
+            return;
+        };
+        // A delivery can overtake the confirm.
+        let from = confirmed_at.map_or(now, |at| at.max(since));
+        let wait = now.saturating_sub(from);
+        self.checks.timed += 1;
+        self.checks.longest_wait_us = self.checks.longest_wait_us.max(wait);
+        if wait > limit {
+            self.violations.push(format!(
+                "waiting: message {number} of {queue} waited {wait} µs from {from} µs, and the limit is {limit}"
+            ));
+        }
+    }
+
+    /// Records that a node has acknowledged a definition which nobody deletes.
+    pub fn define(&mut self, name: String) {
+        self.defined.insert(name);
+    }
+
+    /// Describes a definition that differs between the nodes, or that they have all lost.
+    pub fn catalog_difference(&self, nodes: &[Definitions]) -> Option<String> {
+        self.defined.iter().chain(nodes.iter().flat_map(|node| node.keys())).find_map(|name| {
+            let values: Vec<_> = nodes.iter().map(|node| node.get(name)).collect();
+            let differs = values.iter().any(|value| value.is_none() || *value != values[0]);
+            differs.then(|| format!("catalog: the nodes have {name} as {values:?}"))
+        })
+    }
+
+    /// Returns how much has been checked.
+    pub fn checks(&self) -> ClusterChecks {
+        self.checks
+    }
+
+    /// Returns the first violations, once all queues have been drained.
+    pub fn violations(&self) -> Vec<String> {
+        let rivals = self.owners.iter().filter_map(|(name, periods)| find_rivals(name, periods.clone()));
+        let lost =
+            self.messages.iter().enumerate().filter(|(_, one)| one.confirmed_at.is_some() && !one.is_acknowledged);
+        let lost = lost.map(|(number, one)| format!("loss: message {number} of {} was never consumed", one.queue));
+        self.violations.iter().take(5).cloned().chain(rivals.take(5)).chain(lost.take(5)).collect()
+    }
+}
+
+fn find_rivals(name: &str, mut periods: Vec<(Range<u64>, u32)>) -> Option<String> {
+    sort_by(&mut periods, |a, b| (a.0.start, a.0.end).cmp(&(b.0.start, b.0.end)));
+    let (mut owner, mut until) = (0, 0);
+    for (Range { start, end }, connection) in periods {
+        if connection != owner && start < until {
+            return Some(format!("owner: connections {owner} and {connection} both had {name} at {start} µs"));
+        }
+        (owner, until) = (connection, until.max(end));
+    }
+    None
+}
