@@ -3,6 +3,7 @@
 //!
 //! Timestamps strictly increase, so the history has the events in the order in which they happened.
 
+use crate::cluster::Cluster;
 use crate::contents::Contents;
 use crate::topics::Topics;
 use packhorse_history::{BinaryWriter, Event, Header, Spread};
@@ -27,6 +28,8 @@ pub struct Books {
     pub contents: Contents,
     /// The subscriptions and the messages that they must receive.
     pub topics: Topics,
+    /// What the clients of a cluster share.
+    pub cluster: Cluster,
     /// Total events recorded.
     pub events: u64,
     /// Messages sent.

@@ -5,6 +5,7 @@
 
 pub mod books;
 pub mod client;
+pub mod cluster;
 pub mod connection;
 pub mod contents;
 pub mod draw;

@@ -58,7 +58,7 @@ impl Matching {
     }
 
     /// Returns the labels of a message. A resend gets the same labels.
-    pub(crate) fn labels(self, id: MessageId) -> Labels {
+    pub(crate) fn labels(self, id: MessageId) -> Labels<'static> {
         if let Matching::Alternating { is_grouped } = self {
             let (color, group) = (Some(COLORS[id.sequence as usize % 2]), is_grouped.then_some(GROUPS[0]));
             return Labels { color, group, closes_group: false };
@@ -86,10 +86,10 @@ impl Matching {
 
 /// The fields of a message that consumers are matched by.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Labels {
+pub(crate) struct Labels<'a> {
     /// The `JMSType`.
     pub(crate) color: Option<&'static str>,
-    pub(crate) group: Option<&'static str>,
+    pub(crate) group: Option<&'a str>,
     pub(crate) closes_group: bool,
 }
 

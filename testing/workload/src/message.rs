@@ -143,7 +143,7 @@ pub struct Outgoing<'a> {
     pub(crate) id: MessageId,
     pub(crate) shape: Shape,
     pub(crate) body: &'a [u8],
-    pub(crate) labels: Labels,
+    pub(crate) labels: Labels<'a>,
     pub(crate) times: Times,
     pub(crate) expires_wall_ms: Option<i64>,
     /// The broker is to recognize a resend by `id`.

@@ -20,6 +20,9 @@ const CRASH_PERCENT: u64 = 5;
 /// The number of steps for which the offer of a suspended branch stays open.
 const OFFER_TIMEOUT_STEPS: u64 = 12;
 
+/// The pause before `recover` is repeated.
+const RETRY_US: u64 = 200_000;
+
 /// The log entry of a branch, kept from the prepare request until the branch is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Entry {
@@ -145,6 +148,12 @@ impl Manager {
                     return Ok(());
                 }
                 self.recovered(&found, around);
+            }
+            // XAER_RMFAIL: the list would lack the branches of an unreachable node.
+            (State::Recovering(_), Said::Code(-7, ..)) if around.books.cluster.exists => {
+                self.state = State::Recovering(Vec::new());
+                self.next_at = around.now_us + RETRY_US;
+                return Ok(());
             }
             (State::Starting, Said::Declared(id)) => {
                 self.record_xa(XaVerb::Start, tx, Some(0), around);

@@ -19,6 +19,7 @@ mod requester;
 mod scripted;
 mod subscriber;
 mod transactor;
+mod visitor;
 mod work;
 
 use crate::Protocol;
@@ -45,6 +46,8 @@ pub use scripted::Got;
 pub use scripted::{Order, Scripted};
 pub use subscriber::Subscriber;
 pub use transactor::Transactor;
+pub use visitor::Visitor;
+pub(crate) use visitor::{Grouping, Routine};
 pub use work::Work;
 
 /// The default idle timeout of both clients and brokers.
@@ -96,6 +99,8 @@ pub enum Role {
     Publish(Box<Publisher>),
     /// Consumes from a subscription.
     Subscribe(Subscriber),
+    /// Stays on a node of a cluster for a short time.
+    Visit(Visitor),
     /// Follows the orders of a script.
     Script(Scripted),
 }
@@ -109,6 +114,11 @@ impl Role {
                 &Protocol::ALL
             }
             Role::Manage(_) => Protocol::XA,
+            // The AMQP client shares its container id, and a `failover:` client would hide redeliveries.
+            Role::Visit(visitor) if visitor.routine.client_id.is_some() => {
+                &[Protocol::OpenWire { failover: false }, Protocol::Stomp]
+            }
+            Role::Visit(_) => &[Protocol::Amqp, Protocol::OpenWire { failover: false }, Protocol::Stomp],
             // An OpenWire join is indistinguishable from a start, so a late helper would begin a second branch.
             Role::Help(_) | Role::Consume(_) | Role::Annoy(_) | Role::Reply(_) | Role::Rpc(_) | Role::Script(_) => {
                 &[Protocol::Amqp]
@@ -122,6 +132,7 @@ impl Role {
             Role::Produce(producer) => producer.wind_down(),
             Role::Transact(transactor) => transactor.wind_down(),
             Role::Manage(manager) => manager.wind_down(),
+            Role::Publish(publisher) => publisher.wind_down(),
             _ => {}
         }
     }
@@ -245,7 +256,11 @@ impl Person {
     pub fn connect(&mut self, now_us: u64, stream: usize) {
         (self.connects_at, self.stream) = (None, Some(stream));
         let (now_ms, idle_ms) = (now_us / 1000, self.idle_ms);
-        let client_id = if let Role::Subscribe(subscriber) = &self.role { Some(subscriber.name()) } else { None };
+        let client_id = match &self.role {
+            Role::Subscribe(subscriber) => Some(subscriber.name()),
+            Role::Visit(visitor) => visitor.routine.client_id.map(String::from),
+            _ => None,
+        };
         let wire: Box<dyn Connection> = match self.protocol {
             Protocol::Amqp => Box::new(Amqp::new(self.amqp_options(), now_ms)),
             Protocol::OpenWire { failover } => {
@@ -333,6 +348,7 @@ impl Person {
             Role::Help(helper) => helper.lost(around),
             Role::Publish(publisher) => publisher.lost(),
             Role::Subscribe(subscriber) => subscriber.lost(),
+            Role::Visit(visitor) => visitor.lost(),
             Role::Script(scripted) => scripted.lost(around),
         }
         let done = match &self.role {
@@ -348,7 +364,8 @@ impl Person {
             | Role::Manage(_)
             | Role::Help(_)
             | Role::Publish(_)
-            | Role::Subscribe(_) => false,
+            | Role::Subscribe(_)
+            | Role::Visit(_) => false,
         };
         if self.stage == Stage::Leaving || done {
             // No work remains, whether or not the connection closed gracefully.
@@ -389,6 +406,7 @@ impl Person {
                 Role::Help(helper) => helper.on_event(conn, event, around),
                 Role::Publish(publisher) => publisher.on_event(event, around),
                 Role::Subscribe(subscriber) => subscriber.on_event(conn, event, around),
+                Role::Visit(visitor) => visitor.on_event(conn, event, around),
                 Role::Script(scripted) => scripted.on_event(conn, event, around),
             }?;
         }
@@ -426,6 +444,7 @@ impl Person {
             Role::Help(helper) => helper.act(conn, leaving, around),
             Role::Publish(publisher) => publisher.act(conn, leaving, around),
             Role::Subscribe(subscriber) => subscriber.act(conn, leaving, around),
+            Role::Visit(visitor) => visitor.act(conn, leaving, around),
             Role::Script(scripted) => scripted.act(conn, leaving, around),
         }
         .map(|()| true)
@@ -447,7 +466,8 @@ impl Person {
             | Role::Reply(_)
             | Role::Rpc(_)
             | Role::Publish(_)
-            | Role::Subscribe(_) => false,
+            | Role::Subscribe(_)
+            | Role::Visit(_) => false,
         }
     }
 
@@ -486,6 +506,7 @@ impl Person {
             Role::Help(helper) => helper.next_at(),
             Role::Publish(publisher) => publisher.next_at(),
             Role::Subscribe(_) => None,
+            Role::Visit(visitor) => Some(visitor.next_at()),
             Role::Script(_) => None,
         };
         // Work that is already due has been done or is waiting for input.
@@ -509,6 +530,7 @@ impl Person {
             Role::Help(_) => "helps in branches",
             Role::Publish(_) => "publishes",
             Role::Subscribe(_) => "subscribes",
+            Role::Visit(_) => "visits",
             Role::Script(_) => "does as it is told",
         };
         format!(
@@ -534,6 +556,7 @@ impl Person {
             Role::Transact(transactor) => transactor.in_flight(),
             Role::Manage(manager) => manager.in_flight(),
             Role::Help(helper) => helper.in_flight(),
+            Role::Visit(visitor) => visitor.in_flight(),
             Role::Script(scripted) => scripted.in_flight(),
         }
     }
@@ -547,7 +570,7 @@ impl Person {
             Role::Manage(manager) => manager.is_done(),
             Role::Help(helper) => helper.is_done(),
             Role::Publish(publisher) => publisher.is_done(),
-            Role::Subscribe(_) => true,
+            Role::Subscribe(_) | Role::Visit(_) => true,
             Role::Script(scripted) => scripted.is_answered(),
         }
     }

@@ -176,6 +176,11 @@ impl Publisher {
         self.draw.range(1, 6).min(self.left)
     }
 
+    pub(super) fn wind_down(&mut self) {
+        // A transaction that is being declared needs a message.
+        self.left = self.left.min(1);
+    }
+
     pub(super) fn lost(&mut self) {
         (self.link, self.step, self.unconfirmed) = (None, Step::Idle, 0);
         self.controller.lost();

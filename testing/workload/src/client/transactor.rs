@@ -49,8 +49,8 @@ pub struct Transactor {
     broker: Option<[u8; 16]>,
     /// The deliveries that were released, modified or rejected in the transaction being committed.
     returned: Vec<Returned>,
-    /// The transaction number and commit number of each named commit whose response was lost.
-    unknown: Vec<(u64, u64)>,
+    /// The transaction number, commit number and broker of each named commit whose response was lost.
+    unknown: Vec<(u64, u64, [u8; 16])>,
 }
 
 impl Transactor {
@@ -123,7 +123,7 @@ impl Transactor {
                 }
             }
             (State::Asking, Said::Became(outcome)) => {
-                if let Some((tx, _)) = self.unknown.pop() {
+                if let Some((tx, ..)) = self.unknown.pop() {
                     match outcome {
                         TxOutcome::Committed => around.put(&Event::CommitOk { tx }),
                         TxOutcome::RolledBack => around.put(&Event::RollbackOk { tx }),
@@ -131,6 +131,8 @@ impl Transactor {
                     }
                 }
             }
+            // The node that ran the commit is unreachable, so the query is repeated.
+            (State::Asking, Said::Refused(_)) if around.books.cluster.exists => {}
             (state, said) => around.wrong.push(format!("a coordinator says {said:?} to {state:?}")),
         }
         self.schedule_next_step(around);
@@ -156,8 +158,8 @@ impl Transactor {
             return Err("its client dies".into());
         }
         match self.state {
-            State::Idle => match (self.unknown.last(), self.broker) {
-                (Some(&(_, counter)), Some(broker)) => {
+            State::Idle => match self.unknown.last() {
+                Some(&(_, counter, broker)) => {
                     self.state = State::Asking;
                     let status = TxStatus { broker, session: self.session, counter };
                     self.controller.send_request(conn, &Request::TxStatus(status))
@@ -229,7 +231,7 @@ impl Transactor {
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let State::Committing(counter) = self.state {
             around.put(&Event::CommitUnknown { tx: self.tx });
-            self.unknown.extend(counter.map(|counter| (self.tx, counter)));
+            self.unknown.extend(counter.zip(self.broker).map(|(counter, broker)| (self.tx, counter, broker)));
         }
         self.state = State::Idle;
         self.controller.lost();

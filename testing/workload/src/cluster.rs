@@ -1,0 +1,179 @@
+//! The clients and operators of a cluster behind a load balancer. Their host picks a node for every connection.
+
+use crate::client::{
+    Consumer, Grouping, In, Manager, Manner, Out, Producer, Publisher, Queue, Role, Routine, Subscriber, Transactor,
+    Use, Visitor, Work,
+};
+use crate::draw::Draw;
+use crate::message::Habits;
+use crate::topics::{Listener, TOPIC, Topics};
+use packhorse_history::{ClusterChecks, ClusterOracle};
+
+/// The queue whose messages are recorded in the history.
+pub const QUEUE: &str = "net.q0";
+
+/// How long a message may wait for a consumer on another node.
+pub const WAIT_LIMIT_US: u64 = 2_000_000;
+
+/// The state that the clients of a cluster share.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    /// The brokers form a cluster, so a node may answer that it cannot reach another.
+    pub exists: bool,
+    /// Whether visitors send messages.
+    pub is_sending: bool,
+    /// What the visitors have observed.
+    pub oracle: ClusterOracle,
+    /// If present, collects what visitors do, for debugging: the connection, a verb and the message.
+    pub trace: Option<Vec<(u32, &'static str, u64)>>,
+}
+
+/// A rule that visitors check, each on a queue of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// Exclusive consumers work one at a time, and in order.
+    Exclusive,
+    /// On a queue with a home, a group has one consumer and keeps its order.
+    Homed,
+    /// On any queue, so does a group that is sent through one node.
+    Grouped,
+    /// Waiting is bounded although the only consumer keeps up a backlog on its own node.
+    Busy,
+    /// Waiting is bounded although the only consumer connects once for each message.
+    Brief,
+    /// A client id has one connection at a time.
+    ClientId,
+}
+
+impl Rule {
+    /// All rules.
+    pub const ALL: [Rule; 6] = [Rule::Exclusive, Rule::Homed, Rule::Grouped, Rule::Busy, Rule::Brief, Rule::ClientId];
+
+    fn routine(self) -> Routine {
+        let (queue, grouping) = match self {
+            Rule::Exclusive => ("net.exclusive", Grouping::Exclusive),
+            Rule::Homed => ("net.homed", Grouping::Shared),
+            Rule::Grouped => ("net.grouped", Grouping::PerConnection),
+            Rule::Busy => ("net.busy", Grouping::None),
+            Rule::Brief => ("net.brief", Grouping::None),
+            Rule::ClientId => ("net.rivals", Grouping::None),
+        };
+        let (step_us, stay_us) = (200_000, 500_000);
+        Routine { queue, grouping, backlog: 0, credit: 0, step_us, stay_us, takes_one: false, client_id: None }
+    }
+
+    /// Returns the queue to declare before the visitors start, with a setting and its value.
+    pub fn declaration(self, draw: &mut Draw) -> Option<(&'static str, &'static str, &'static str)> {
+        match self {
+            // Without the setting, only its consumers make the queue exclusive.
+            Rule::Exclusive if draw.chance(50) => Some((self.routine().queue, "exclusive", "true")),
+            Rule::Homed => Some((self.routine().queue, "home", "auto")),
+            _ => None,
+        }
+    }
+
+    /// Returns the clients that check the rule.
+    pub fn visitors(self, draw: &mut Draw) -> Vec<Role> {
+        let base = self.routine();
+        let (producer, consumer) = (Routine { backlog: 1, ..base }, Routine { credit: 3, step_us: 120_000, ..base });
+        let rival = Routine { client_id: Some("rival"), backlog: 2, step_us: 300_000, ..base };
+        let routines = match self {
+            Rule::Exclusive | Rule::Homed | Rule::Grouped => vec![Routine { backlog: 10, ..base }, consumer, consumer],
+            Rule::Busy => vec![producer, Routine { backlog: 4, credit: 1, stay_us: 2 * WAIT_LIMIT_US, ..consumer }],
+            Rule::Brief => vec![producer, Routine { credit: 1, takes_one: true, ..base }],
+            Rule::ClientId => vec![rival, rival, Routine { credit: 10, ..consumer }],
+        };
+        routines.into_iter().map(|routine| visitor(routine, draw)).collect()
+    }
+
+    /// Returns a client that empties the rule's queue.
+    pub fn final_visitor(self, draw: &mut Draw) -> Role {
+        visitor(Routine { credit: 20, step_us: 20_000, stay_us: 1 << 40, ..self.routine() }, draw)
+    }
+
+    /// Returns how often the rule has been checked.
+    pub fn count(self, checks: ClusterChecks) -> u64 {
+        match self {
+            Rule::Exclusive | Rule::Homed | Rule::Grouped => checks.ordered,
+            Rule::Busy | Rule::Brief => checks.timed,
+            Rule::ClientId => checks.client_ids,
+        }
+    }
+}
+
+fn visitor(routine: Routine, draw: &mut Draw) -> Role {
+    Role::Visit(Visitor::new(routine, fork(draw)))
+}
+
+fn fork(draw: &mut Draw) -> Draw {
+    Draw::new(draw.number(), 0)
+}
+
+/// Adds two durable subscriptions, and returns their clients. With `is_immediate`, a subscription must get the messages
+/// of every node as soon as it is acknowledged. Otherwise the publisher first sends probes.
+pub fn subscribers(topics: &mut Topics, is_immediate: bool) -> Vec<Role> {
+    // A subscriber that changes its node gets messages by several routes.
+    topics.oracle.allow_any_order();
+    let subscribe = |(address, is_selective)| {
+        let reached_from = is_immediate.then_some(0).into_iter().collect();
+        let listener = Listener { address, is_durable: true, is_selective, reached_from, ..Listener::default() };
+        Role::Subscribe(Subscriber::new(topics.add(listener), 10))
+    };
+    [(TOPIC, false), ("topic://net.topics.*", true)].map(subscribe).into()
+}
+
+/// Returns the clients of [`QUEUE`] and a publisher, which work for about `steps` times `step_us`. No producer resends,
+/// because only a queue with a home recognizes a duplicate from another node.
+pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
+    let habits = Habits { volatile: 0, priorities: 20, settled: 0, huge: 0, huge_percent: 0 };
+    let outs = |messages| vec![Out::new(Queue::new(0, QUEUE), habits, 20, messages)];
+    let ins = |careful| {
+        let manner = Manner { careful, presettled: false, credit: 10, hold: 4, hold_us: step_us, accepts: 90 };
+        vec![In::new(Queue::new(0, QUEUE), Use::Consume, manner)]
+    };
+    let mut consumer = Consumer::new(ins(true), Use::Consume, fork(draw), 400_000);
+    consumer.roams = true;
+    let work = || Work::new(outs(0), ins(false));
+    let mut manager = Manager::new(work(), 0, fork(draw), steps / 6, step_us / 8, None);
+    manager.postponed = draw.below(3);
+    vec![
+        Role::Produce(Producer::new(outs(2 * steps), fork(draw), 2, step_us, 600_000)),
+        Role::Consume(consumer),
+        Role::Transact(Box::new(Transactor::new(work(), 0, fork(draw), steps / 6, step_us / 2))),
+        Role::Manage(Box::new(manager)),
+        Role::Publish(Box::new(Publisher::new(0, fork(draw), steps, 40, 7 * step_us))),
+    ]
+}
+
+/// An operator's change to the catalog. Most changes use a few names, so that they conflict.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// Creates a queue that nobody deletes.
+    Keep(String),
+    /// Creates a queue with a delivery limit.
+    Declare(String, u32),
+    /// Changes the delivery limit of a queue.
+    Update(String, u32),
+    /// Deletes a queue.
+    Delete(String),
+    /// Creates a durable subscription that has the name of its topic.
+    Subscribe(String),
+    /// Deletes the subscription with this queue.
+    Unsubscribe(String),
+}
+
+impl Change {
+    /// Returns a random change.
+    pub fn draw(draw: &mut Draw) -> Change {
+        let (index, limit) = (draw.below(2), draw.range(1, 99) as u32);
+        let (queue, topic) = (format!("ops.q{index}"), format!("ops.t{index}"));
+        match draw.below(10) {
+            0 => Change::Keep(format!("ops.kept.{:x}", draw.number())),
+            1..=3 => Change::Declare(queue, limit),
+            4..=6 => Change::Update(queue, limit),
+            7 => Change::Delete(queue),
+            8 => Change::Subscribe(topic),
+            _ => Change::Unsubscribe(format!("{topic}::{topic}")),
+        }
+    }
+}
