@@ -14,6 +14,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --seed N       run one seed, with all its faults or those given by --faults
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
   --topics       only worlds in which a topic feeds eight subscriptions on four shards
+  --cluster      only worlds in which clients and operators pick a random node of a changing cluster
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: campaign]
   --record       replace the result in docs/durability-report.md (with --planted: docs/mutants.md)
@@ -30,7 +31,8 @@ pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
 /// Where a campaign keeps its state, in the target folder.
 pub(crate) const FOLDER: &str = "sim";
 /// The same for the flags that select one kind of world, so that the totals count only that kind.
-const SELECTIONS: [(&str, &str); 2] = [("--network", "sim-network"), ("--topics", "sim-topics")];
+const SELECTIONS: [(&str, &str); 3] =
+    [("--network", "sim-network"), ("--topics", "sim-topics"), ("--cluster", "sim-cluster")];
 
 /// Builds and starts what the arguments ask for.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {

@@ -42,6 +42,7 @@ pub use coverage::Coverage;
 pub use fault::Kind;
 pub use host::NodeSetup;
 pub use message::Shape;
+pub use plan::cluster::CLUSTER_SEEDS;
 pub use plan::{NETWORK_SEEDS, Settings, address_of, bridge_to, cluster_member};
 #[cfg(feature = "planted")]
 pub use planted::{one as planted_one, plant, planted};

@@ -1,7 +1,9 @@
 //! `packhorse-sim --seed N` runs one world, `--seeds N` a campaign of many.
 
 use packhorse_history::MessageId;
-use packhorse_sim::{Campaign, Kind, NETWORK_SEEDS, Settings, TOPIC_SEEDS, Verdict, numbers, story, trial, work};
+use packhorse_sim::{
+    CLUSTER_SEEDS, Campaign, Kind, NETWORK_SEEDS, Settings, TOPIC_SEEDS, Verdict, numbers, story, trial, work,
+};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -18,6 +20,7 @@ packhorse-sim --seeds N [--from S] [--jobs J] [--dir DIR] [--report FILE] [--com
   --from S       the first seed; 1 by default
   --network      only worlds of 2 to 4 linked brokers: adds 1000000000 to each seed. Otherwise every fifth seed is one
   --topics       only worlds in which a topic feeds eight subscriptions on four shards: adds 2000000000 to each seed
+  --cluster      only worlds in which clients and operators pick random nodes of a cluster: adds 3000000000 to each seed
   --jobs J       processes side by side; 2 by default
   --dir DIR      where the state is kept; target/sim by default
   --report FILE  what all of it came to, as JSON
@@ -73,11 +76,12 @@ fn main() -> ExitCode {
     if arguments.0.first().is_some_and(|verb| verb.starts_with("planted")) {
         return exit_code(planted(arguments));
     }
-    let offset = match (arguments.flag("--network"), arguments.flag("--topics")) {
-        (true, true) => return exit_code(Err("--network and --topics exclude each other".into())),
-        (true, false) => NETWORK_SEEDS,
-        (false, true) => TOPIC_SEEDS,
-        (false, false) => 0,
+    let mut selected = vec![("--network", NETWORK_SEEDS), ("--topics", TOPIC_SEEDS), ("--cluster", CLUSTER_SEEDS)];
+    selected.retain(|(flag, _)| arguments.flag(flag));
+    let offset = match selected[..] {
+        [] => 0,
+        [(_, offset)] => offset,
+        [(one, _), (other, _), ..] => return exit_code(Err(format!("{one} and {other} exclude each other"))),
     };
     let result = match arguments.number("--seed") {
         Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),

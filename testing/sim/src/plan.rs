@@ -1,6 +1,7 @@
 //! Derives the plan of a world from its seed: brokers, queues, clients and their behavior, and timed faults. The plan
 //! is drawn before the run. Each part has its own random stream, so omitting a fault changes nothing else.
 
+pub(crate) mod cluster;
 mod network;
 
 pub(crate) use network::Topology;
@@ -113,6 +114,9 @@ pub(crate) const RESERVE_EVERY_US: u64 = 25_000;
 
 impl Plan {
     pub(crate) fn draw(settings: &Settings) -> Plan {
+        if settings.seed > cluster::CLUSTER_SEEDS {
+            return cluster::draw(settings);
+        }
         let mut draw = Draw::new(settings.seed, 2);
         let topology = Topology::of(settings.seed);
         // The topic workload uses one broker unless they are linked, and the queues only add some load.

@@ -9,7 +9,8 @@ use packhorse_model::{AddressRule, PolicyPatch};
 use packhorse_workload::topics::published;
 pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, subscription_name};
 
-/// In every world above this seed, a topic feeds eight subscriptions on four shards. `--topics` adds it to the seeds.
+/// Between this seed and [`CLUSTER_SEEDS`](crate::CLUSTER_SEEDS), a topic feeds eight subscriptions on four shards.
+/// `--topics` adds it to the seeds.
 pub const TOPIC_SEEDS: u64 = 2_000_000_000;
 
 const WILDCARD: &str = "topic://net.topics.*";

@@ -8,7 +8,8 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Breach {
     /// One of the checker's invariants, `I1` to `I15`, or one of the simulator's own checks: `start`, `exit`,
-    /// `liveness`, `audit`, `topic`, `protocol`, `history` or `panic`.
+    /// `liveness`, `audit`, `topic`, `protocol`, `history` or `panic`. Cluster worlds add `owner`, `order`, `waiting`,
+    /// `catalog`, `loss`, `duplicate` and `phantom`.
     pub code: String,
     /// A readable description.
     pub what: String,

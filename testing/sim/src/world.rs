@@ -4,6 +4,7 @@
 //! This file handles time and traffic. `world/faults.rs` injects faults, and `world/phases.rs` brings a run to its end.
 
 mod bounds;
+mod cluster;
 mod faults;
 mod history;
 mod operators;
@@ -27,6 +28,7 @@ use crate::operator::ActionKind;
 use crate::plan::{Fault, Plan, Protocols, Settings, Topology};
 use crate::times::Timing;
 use crate::verdict::{Breach, Occurred, Totals, Verdict};
+use cluster::Director;
 use faults::ActiveFault;
 use operators::Operators;
 use packhorse_broker::{Effect, Endpoint, Input, Lost, Reply, Security};
@@ -86,6 +88,8 @@ pub(crate) struct World {
     topology: Option<Topology>,
     partitions: peers::Partitions,
     aim: peers::Aim,
+    /// Only a cluster world has one.
+    director: Option<Director>,
     people: Vec<Person>,
     books: Books,
     /// Index of the history that records the events of brokers, faults and operators.
@@ -148,8 +152,12 @@ fn listener(protocol: Protocol) -> Security {
 impl World {
     fn new(settings: &Settings) -> World {
         let mut world = World::of(settings, Plan::draw(settings));
-        world.press.matching = Matching::of_seed(settings.seed);
-        world.press.timing = Timing::of_seed(settings.seed);
+        if settings.seed > crate::CLUSTER_SEEDS {
+            world.director = Some(Director::new(settings));
+        } else {
+            world.press.matching = Matching::of_seed(settings.seed);
+            world.press.timing = Timing::of_seed(settings.seed);
+        }
         world.record_policy();
         world
     }
@@ -158,6 +166,8 @@ impl World {
         let Plan { hosts, topology, clients, topics, faults, reserve, actions } = plan;
         let mut books = Books::default();
         books.topics = topics;
+        books.cluster.trace = settings.notes.then(Vec::new);
+        books.cluster.exists = hosts.iter().any(|setup| setup.node.network.cluster.is_some());
         books.contents.limit = hosts.first().map_or(0, |setup| setup.delivery_limit);
         books.contents.kills_are_crashes = hosts.iter().any(|setup| setup.kills_are_crashes);
         // An operator's move to another queue opens a second route.
@@ -182,6 +192,7 @@ impl World {
             topology,
             partitions: peers::Partitions::default(),
             aim: peers::Aim::default(),
+            director: None,
             people: Vec::new(),
             books,
             book,
@@ -312,7 +323,11 @@ impl World {
                 Due::Nothing => {}
                 Due::Check => {
                     self.periodic_check();
-                    let us = if self.phase == Phase::Script { SCRIPT_CHECK_INTERVAL_US } else { CHECK_INTERVAL_US };
+                    let us = match (self.phase, &self.director) {
+                        (Phase::Script, _) | (Phase::Closing, Some(_)) => SCRIPT_CHECK_INTERVAL_US,
+                        (_, Some(_)) => cluster::STEP_US,
+                        (_, None) => CHECK_INTERVAL_US,
+                    };
                     self.at(self.now_us + us, Due::Check);
                 }
             }
@@ -334,6 +349,7 @@ impl World {
             self.breaches.push(Breach::new("I10", what));
         }
         self.breaches.extend(self.books.topics.oracle.violations().into_iter().map(|what| Breach::new("topic", what)));
+        self.breaches.extend(self.books.cluster.oracle.violations().into_iter().map(cluster::breach));
         for what in std::mem::take(&mut self.wrong) {
             self.breaches.push(Breach::new("protocol", what));
         }
@@ -716,6 +732,7 @@ impl World {
                 over = over.or(Some("closed".into()));
             }
             self.arm_net(at, stream, Way::ToBroker);
+            cluster::note_trace(self, client);
             if wake_broker {
                 self.resume_writing(stream);
             }
@@ -751,13 +768,17 @@ impl World {
         if !due {
             return;
         }
-        if person.roams() {
+        // The final consumers inspect particular nodes.
+        let is_balanced = self.director.is_some() && !matches!(person.role, Role::Consume(_) if !person.roams());
+        if is_balanced || person.roams() {
             person.host = self.draw.below(self.hosts.len());
         }
         let host = person.host;
         let is_held_back = matches!(person.role, Role::Consume(_))
             && self.hosts[host].sole_consumer.is_some_and(|sole| sole != client);
-        if is_held_back || self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
+        let is_refused = is_held_back || is_balanced && !Director::admits(self, host, client);
+        let person = &mut self.people[client];
+        if is_refused || self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
             // The connection is refused, so the client retries later.
             person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
             return;

@@ -51,8 +51,13 @@ impl Outcome {
     /// enabled.
     pub(crate) fn require_activity(&mut self) {
         let hits: u64 = self.hits.iter().sum();
-        let messages = if self.seed > crate::TOPIC_SEEDS { MESSAGES / 8 } else { MESSAGES };
-        if self.breaches.is_empty() && (hits < HITS || self.totals.sent < messages) {
+        let (least_hits, messages) = match self.seed.saturating_sub(1) {
+            // A cluster world does not end before its rule has been checked.
+            crate::CLUSTER_SEEDS.. => (0, 0),
+            crate::TOPIC_SEEDS.. => (HITS, MESSAGES / 8),
+            _ => (HITS, MESSAGES),
+        };
+        if self.breaches.is_empty() && (hits < least_hits || self.totals.sent < messages) {
             let what = format!("{hits} faults hit work in flight, {} messages were sent", self.totals.sent);
             self.breaches.push(Breach::new("dull", what));
         }

@@ -26,7 +26,7 @@ fn pairs() -> Vec<(State, Event)> {
 /// never occurred. A campaign of fewer than [`SEEDS`] seeds has no gaps.
 pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, first_seed: u64) -> Vec<String> {
     let is_required = |(_, event): &(State, Event)| match first_seed {
-        // Topic worlds have too few messages in queues to reach every transition.
+        // Topic and cluster worlds have too few messages in queues to reach every transition.
         crate::TOPIC_SEEDS.. => false,
         // `Abandon` needs a queue to be deleted during a move between two shards, which is too rare in linked worlds.
         crate::NETWORK_SEEDS.. => *event != Event::Abandon,
@@ -36,7 +36,8 @@ pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, first_s
     if seeds < SEEDS {
         return gaps;
     }
-    for kind in Kind::ALL {
+    let is_drawn = |kind: &Kind| first_seed <= crate::CLUSTER_SEEDS || crate::plan::cluster::weight(*kind) > 0;
+    for kind in Kind::ALL.into_iter().filter(is_drawn) {
         let hits = hits[kind as usize];
         if hits < HITS {
             gaps.push(format!("blind: {} hit work in flight {hits} times, {HITS} are wanted", kind.name()));

@@ -91,7 +91,9 @@ impl World {
 
     pub(super) fn next_fault(&mut self) {
         let Some(fault) = self.faults.last().copied() else { return };
-        let aimed = if self.topology.is_some() { self.aim.poll(fault, &self.hosts) } else { Some(fault) };
+        // Waiting for a transfer is costly in a cluster world, which has few.
+        let aims = self.topology.is_some() && (self.director.is_none() || fault.number == 0);
+        let aimed = if aims { self.aim.poll(fault, &self.hosts) } else { Some(fault) };
         let Some(fault) = aimed else { return self.at(self.now_us + AIM_EVERY_US, Due::Fault) };
         let ready = self.hosts[fault.host].is_running() && self.in_flight(fault.host) > 0;
         let done = ready && self.inject(fault);

@@ -1,7 +1,7 @@
 //! The phases that end a run. After the last fault, the clients leave and the brokers become idle. Then the queues are
 //! counted, surveyed, drained and counted again. Each phase must finish within a timeout.
 
-use super::World;
+use super::{Director, World};
 use crate::books::{SHARED_PREFIX, queue_name};
 use crate::client::{Consumer, In, Manner, Queue, Role, Stage, Subscriber, Use};
 use crate::draw::Draw;
@@ -41,7 +41,10 @@ impl World {
 
     /// The periodic check: verifies the bounds, and enters the next phase if the current one is finished.
     pub(super) fn periodic_check(&mut self) {
-        self.measure();
+        // A cluster world has too few messages to come near these bounds.
+        if self.director.is_none() {
+            self.measure();
+        }
         self.check_ceilings();
         if self.phase == Phase::Script {
             return;
@@ -61,6 +64,7 @@ impl World {
         }
         let phase = self.phase;
         match phase {
+            Phase::Work if Director::step(self) => {}
             Phase::Work => {
                 let healed = self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
                 let up = self.hosts.iter().all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
@@ -89,6 +93,7 @@ impl World {
                 self.partitions.isolated = false;
                 self.add_final_consumers(Use::Consume);
                 self.resume_subscriptions();
+                Director::add_final_visitor(self);
                 self.enter(Phase::Draining);
             }
             Phase::Draining if self.is_drained() => {
@@ -312,7 +317,7 @@ impl World {
 
     /// Describes the brokers, clients and faults of a stuck run in one line.
     pub(super) fn describe_state(&mut self) -> String {
-        let mut parts = Vec::new();
+        let mut parts = Vec::from_iter(self.director.iter().map(|director| format!("{director:?}")));
         for host in 0..self.hosts.len() {
             let up = self.hosts[host].is_running();
             let totals: Vec<String> = self
