@@ -30,6 +30,8 @@ pub(super) struct Rules {
     /// Messages that are not due yet go too.
     pub(super) takes_delayed: bool,
     pub(super) local: Local,
+    /// The peer's consumers have come after the last local one left.
+    pub(super) has_successor: bool,
     pub(super) cargo: Cargo,
     pub(super) options: LaneOptions,
 }
@@ -60,6 +62,7 @@ impl Rules {
         let hold_ms = excess.map_or(1, |excess| (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS));
         let delay_ms = self.options.return_delay_ms;
         Some(match self.local {
+            _ if self.has_successor && excess.is_none() && delay_ms <= LaneOptions::default().return_delay_ms => 0,
             Local::Present => delay_ms.max(hold_ms),
             Local::Absent => delay_ms.max(1),
             // An operator who has raised the delay wants messages to wait for their consumer's return.

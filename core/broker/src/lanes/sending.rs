@@ -6,7 +6,7 @@ use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::passage::Flow;
 use super::selection::{Local, Rules};
-use super::station::{Station, push_exact};
+use super::station::{Activity, Station, push_exact};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
 use packhorse_queue::Backlog;
@@ -158,7 +158,7 @@ impl Station {
         }
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
         let (pairing, mut lane) = (&mut self.pairings[at], lane.map(|lane| &mut self.outgoing[lane]));
-        let rules = rules(env, pairing, lane.as_deref(), self.activity.local);
+        let rules = rules(env, pairing, lane.as_deref(), &self.activity);
         pairing.selection.exclude(env, lane.iter_mut().flat_map(|lane| lane.rejected.drain(..)));
         let (cursor, mut filter) = pairing.selection.prepare(rules, idle_ms.unwrap_or(0));
         let sent = lane.map_or(0, |lane| lane.send_messages(env, &rules, share, cursor, &mut filter));
@@ -208,6 +208,11 @@ impl Station {
         let refuses = self.activity.refusing_ms.is_some();
         let surplus = env.ready().saturating_sub(if refuses { 0 } else { self.activity.demand.credit });
         let delay_ms = match &env.cx.network.cluster {
+            Some(cluster)
+                if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS && has_successor(&self.activity, pairing) =>
+            {
+                0
+            }
             Some(cluster) if pairing.session.is_cluster() => cluster.redistribution_delay_ms,
             _ if pairing.session.terms.prefer_local => BRIDGE_DELAY_MS,
             _ => 0,
@@ -247,7 +252,7 @@ impl Station {
     }
 }
 
-fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, local: Local) -> Rules {
+fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &Activity) -> Rules {
     let Pairing { session, remote, evacuates, .. } = pairing;
     let hops_beyond = if pairing.pushes() { 0 } else { remote.demand.len().saturating_sub(1) as u8 };
     Rules {
@@ -262,9 +267,17 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, local: Local
         evacuates: *evacuates || pairing.audience.is_some() || pairing.passage.is_homed,
         cargo: pairing.passage.cargo,
         takes_delayed: takes_delayed(env, pairing),
-        local: if pairing.is_node() { local } else { Local::Present },
+        has_successor: has_successor(activity, pairing),
+        local: if pairing.is_node() { activity.local } else { Local::Present },
         options: env.cx.network.lanes,
     }
+}
+
+/// Returns whether a node's consumers have come after the last local one left. Behind a balancer, that is how a
+/// consumer returns, so messages wait for it no longer unless an operator has raised the delays.
+fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
+    let has_left_before = activity.active_ms.is_some_and(|at_ms| at_ms <= pairing.remote_demand_since_ms);
+    activity.demand.consumers == 0 && has_left_before && pairing.is_node() && pairing.has_demand()
 }
 
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
