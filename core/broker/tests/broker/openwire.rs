@@ -2,6 +2,7 @@
 
 mod addressing;
 mod client;
+mod cluster;
 mod connections;
 mod consuming;
 mod destinations;

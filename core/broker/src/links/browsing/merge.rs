@@ -196,15 +196,24 @@ impl Browse {
         self.set_credit(0, false);
     }
 
-    fn show(&mut self, cx: &mut Context, index: usize) {
-        let Some(shown) = self.sources[index].messages.pop_front() else { return };
-        let Shown { origin: (first_queue, number), sequence, level, head, deliveries, overlay, file, content } = shown;
-        let (run, bit) = (self.seen.entry((number / 64, first_queue)).or_default(), 1 << (number % 64));
-        if std::mem::replace(run, *run | bit) & bit != 0 {
-            return;
-        }
+    /// Returns whether the position is new.
+    fn mark_seen(&mut self, (queue, sequence): ((BrokerId, QueueId), u64)) -> bool {
         if self.seen.len() > MAX_SEEN_RUNS {
             self.seen.pop_first();
+        }
+        let (run, bit) = (self.seen.entry((sequence / 64, queue)).or_default(), 1 << (sequence % 64));
+        std::mem::replace(run, *run | bit) & bit == 0
+    }
+
+    fn show(&mut self, cx: &mut Context, index: usize) {
+        let Some(shown) = self.sources[index].messages.pop_front() else { return };
+        let Shown { origin, sequence, level, head, deliveries, overlay, file, content } = shown;
+        // A message that this node lends to another one has its position here as its origin there.
+        let holder = self.sources[index].holder(cx);
+        let position = ((holder.node, holder.queue), sequence);
+        let are_new = [self.mark_seen(origin), position == origin || self.mark_seen(position)];
+        if are_new.contains(&false) {
+            return;
         }
         let (content, body) = match file {
             Some((id, length)) => (Content::Large { id: LargeId(id), length }, None),

@@ -54,7 +54,7 @@ wire_struct! {
 
 wire_struct! {
     pub(super) struct Shown {
-        /// The queue that the message was published to, and its number there. They stay the same when it moves.
+        /// The queue that the message was published to or lent by, and its number there.
         pub(super) origin: ((BrokerId, QueueId), u64),
         pub(super) sequence: u64,
         pub(super) level: u8,
