@@ -171,6 +171,10 @@ fn pages_of_any_size_list_everything_once() {
         assert_eq!(walk("queues/q0/messages", "messages", "sequence", limit), all);
         assert_eq!(walk("queues", "queues", "name", limit), ["q0", "q1", "q2"]);
     }
+    // Together these exceed the size of a response between nodes.
+    run(&nodes[0], &format!("send wide x --count 90 --property p={}", "x".repeat(50_000)));
+    assert!(api(&nodes[1], "queues/wide/messages")["cluster"]["next"].is_string());
+    assert_eq!(walk("queues/wide/messages", "messages", "sequence", 100).len(), 90);
 }
 
 #[test]

@@ -20,7 +20,7 @@ const READ_TIMEOUT_MS: u64 = 2_000;
 const SCAN_TIMEOUT_MS: u64 = 8_000;
 /// Above the longest wait for an operation, and below the time limit of a request.
 const CHANGE_TIMEOUT_MS: u64 = 25_000;
-/// How long a read waits for a node that did not answer the last one.
+/// How long a read waits for a sign of life from a node that did not answer the last one.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Stands for the nodes that a joining node does not know yet.
 const UNNAMED: &str = "(others)";
@@ -103,12 +103,12 @@ impl Nodes {
             () => READ_TIMEOUT_MS,
         };
         let is_silent = is_read && app.node.silent.lock().contains(&node);
-        let wait = if is_silent { SILENT_TIMEOUT } else { Duration::from_millis(timeout_ms + 1000) };
-        // The task outlives a short wait, so that a slow node is waited for again once it has answered.
-        let task = tokio::spawn(exchange(app, node.clone(), timeout_ms, request.to_string().into()));
         Box::pin(async move {
-            let result = tokio::time::timeout(wait, task).await.ok().and_then(Result::ok);
-            let why = match result.unwrap_or(Err(NoResponse::Unanswered)) {
+            let result = match is_silent && !probe(&app, &node).await {
+                true => Err(NoResponse::Unanswered),
+                false => exchange(app, node.clone(), timeout_ms, request.to_string().into()).await,
+            };
+            let why = match result {
                 Ok(payload) => match decode(&payload) {
                     Some((status, body)) => return NodeAnswer { node, status, body }.with_qualified_ids(),
                     None => "sent a response that cannot be read",
@@ -124,6 +124,12 @@ impl Nodes {
             NodeAnswer::unavailable(&node, format!("node {node} {why}"))
         })
     }
+}
+
+/// Returns whether a node promptly refuses an empty request. The task outlives the wait, so a distant node recovers too.
+async fn probe(app: &Arc<App>, node: &str) -> bool {
+    let task = tokio::spawn(exchange(Arc::clone(app), node.into(), READ_TIMEOUT_MS, Bytes::from_static(b"{}")));
+    tokio::time::timeout(SILENT_TIMEOUT, task).await.is_ok()
 }
 
 async fn exchange(app: Arc<App>, node: String, timeout_ms: u64, payload: Bytes) -> Result<Bytes, NoResponse> {
