@@ -278,7 +278,7 @@ impl Circumstances<'_> {
             }
             None if self.has_other_nodes => {
                 let why = format!("{why} here, and no consumer on another node is asking for messages");
-                finding("no-consumer", true, why, &remedy_there)
+                finding("no-consumer", true, why, "start a consumer on any node")
             }
             None => finding("no-consumer", true, why, remedy),
         }
