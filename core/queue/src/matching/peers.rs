@@ -150,7 +150,9 @@ impl Matcher {
     /// Returns whether a peer that still has consumers has passed a group on. Its messages would circle if they kept
     /// following it. Orphaned groups are instead released together, once all messages are back.
     pub(super) fn was_given_back(&self, peer: BrokerId, group: Digest, position: Position, scan: &Scan<'_>) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none())
+        // A home also gets new messages from the node that owns their group.
+        self.gate.as_ref().is_none_or(|gate| !gate.is_homed)
+            && self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none())
             && self.groups.arrived_after_claim(position, group)
             && scan.entries.origin(position.sequence()).is_some_and(|origin| {
                 Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
