@@ -10,6 +10,8 @@ use packhorse_queue::{Interleaving, Queue};
 /// How long a link must be broken before messages go round it. Nodes that start connect one by one, and a second route
 /// would reorder their messages.
 const DETOUR_DELAY_MS: u64 = 1_000;
+/// How long a node's consumers may take to reconnect before its messages join another node's backlog.
+const RECONNECT_MS: u64 = 250;
 
 /// The pairs of neighbors that do not reach each other, and since when in monotonic milliseconds.
 #[derive(Debug, Default)]
@@ -32,7 +34,10 @@ impl Pairing {
 
     /// Returns how many messages the consumers with this selector take from the peer despite their backlog.
     pub(super) fn fair_share(&self, env: &Env<'_>, selector: &str) -> u64 {
-        env.queue().filter(|_| self.lacks_consumer(selector)).map_or(0, |queue| Interleaving::appetite(queue, selector))
+        let has_waited = self.has_demand() || env.now_ms() >= self.remote_left_ms + RECONNECT_MS;
+        env.queue()
+            .filter(|_| has_waited && self.lacks_consumer(selector))
+            .map_or(0, |queue| Interleaving::appetite(queue, selector))
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) struct Pairing {
     pub(super) remote_exists: bool,
     pub(super) remote: QueueState,
     pub(super) remote_demand_since_ms: u64,
+    /// When the peer last lost its demand.
+    pub(super) remote_left_ms: u64,
     pub(super) selection: Selection,
     /// The selectors for the next advert, and when they were collected.
     pub(super) selectors: Selectors,
@@ -82,6 +84,7 @@ impl Pairing {
             remote_exists: false,
             remote: QueueState::default(),
             remote_demand_since_ms: 0,
+            remote_left_ms: 0,
             selection: Selection::default(),
             selectors: Vec::new(),
             selectors_ms: 0,
@@ -176,6 +179,8 @@ impl Pairing {
         }
         if !self.has_demand() {
             self.remote_demand_since_ms = now_ms;
+        } else if state.demand.is_empty() {
+            self.remote_left_ms = now_ms;
         }
         if state.refusal == Some(LaneRefusal::Gone) {
             (self.exchange.retry_at_ms, self.exchange.retry_delay_ms) = (now_ms + RETRY_MS.0, 0);
