@@ -147,5 +147,8 @@ fn show(address: Answer<AddressSettings>) {
         };
         table.row([name.clone(), shown(value), origin]);
     }
+    if let Some(node) = &address.home_node {
+        table.row(["home_node".into(), node.clone(), "cluster".into()]);
+    }
     table.print();
 }

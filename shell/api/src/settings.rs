@@ -50,6 +50,9 @@ pub struct AddressSettings {
     pub matches: Vec<AddressPattern>,
     /// The queue's own settings, which override the patterns.
     pub own: Settings,
+    /// The node that is the queue's home now, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home_node: Option<String>,
 }
 
 responses!(AddressPatterns, AddressSettings);

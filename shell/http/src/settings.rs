@@ -117,6 +117,7 @@ pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answ
         matches: report.rules.iter().map(address_pattern).collect(),
         own: Settings(report.own.as_ref().map(settings_json).unwrap_or_default()),
         name: report.name,
+        home_node: report.home_node,
     }))
 }
 

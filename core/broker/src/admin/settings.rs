@@ -3,9 +3,11 @@
 use super::{Executor, Step, not_found};
 use crate::command::{Refusal, Reply, SettingsCommand, SettingsReport};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{CommandStep, DefinitionsMail, Principal, REGISTRY, ReportAs};
+use crate::lanes::node_name;
+use crate::mail::{CommandStep, DefinitionsMail, Kind, Principal, REGISTRY, ReportAs};
 use crate::topology::check_new_name;
 use packhorse_access::Right;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind};
 
 impl Executor<'_> {
@@ -68,8 +70,10 @@ impl Executor<'_> {
             self.topology.correct_target(self.cx, queue.id, Reason::Expired, &mut policy.expiry);
         }
         let own = queue.map(|queue| self.topology.own_settings(config, queue));
+        let home = self.cx.catalog.value(Kind::Home, name.as_str()).and_then(|value| Wire::decode(value).ok());
+        let home_node = home.map(|node| node_name(self.cx, node));
         let rules = AddressRule::matching(self.topology.rules(), address).into_iter().cloned().collect();
-        Ok(Some(Reply::Settings(Box::new(SettingsReport { name: name.to_string(), policy, own, rules }))))
+        Ok(Some(Reply::Settings(Box::new(SettingsReport { name: name.to_string(), policy, own, rules, home_node }))))
     }
 
     pub(super) fn change_limits(&mut self, id: u64, name: &str, limits: QueueLimits) -> Step {

@@ -45,4 +45,6 @@ pub struct SettingsReport {
     pub own: Option<PolicyPatch>,
     /// The matching rules, each overriding those before it.
     pub rules: Vec<AddressRule>,
+    /// The name of the node that is the queue's home now. Only shard 0 knows it.
+    pub home_node: Option<String>,
 }
