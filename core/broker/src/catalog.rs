@@ -193,7 +193,8 @@ impl Catalog {
         } else {
             self.conflicts.remove(&key);
         }
-        let is_frequent = matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription));
+        let is_frequent = matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
+            || *kind == Kind::User as u8 && name.contains(":token:");
         self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);

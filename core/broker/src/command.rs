@@ -10,6 +10,7 @@ mod spans;
 mod survey;
 mod topics;
 mod transactions;
+mod users;
 
 pub use crate::content::{NewMessage, TraceParent};
 pub use catalog::{CatalogConflict, CatalogReport};
@@ -29,6 +30,7 @@ pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use topics::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use transactions::{By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport};
+pub use users::{StoredUsers, UserCommand};
 
 use packhorse_access::Principal;
 use packhorse_model::{AddressRule, QueueId, QueueLimits, QueueSettings, TxnId, Xid, sort_by};

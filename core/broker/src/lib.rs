@@ -52,6 +52,7 @@ pub use command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoRe
 pub use command::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use command::{SettingsCommand, SettingsReport};
 pub use command::{Span, SpanEvent, Spans, TraceParent};
+pub use command::{StoredUsers, UserCommand};
 pub use command::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use config::{Config, ConfigError, TransactionConfig};
 pub use greeting::{GREETING_BYTES, Greeting};

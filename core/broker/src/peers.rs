@@ -12,12 +12,14 @@ mod handshake;
 mod join;
 mod records;
 mod reports;
+mod users;
 
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{
-    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail, SessionRef, hex,
+    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail, REGISTRY, Service,
+    ServiceEvent, SessionRef, hex,
 };
 use crate::options::HostPort;
 use bridges::Bridges;
@@ -40,6 +42,7 @@ pub(crate) struct Peers {
     bridges: Bridges,
     dials: Dials,
     join: Join,
+    users: users::SharedUsers,
     /// What the lanes were last told.
     defined: Option<Arc<Defined>>,
     /// What the cluster was last told. `None` outside a cluster.
@@ -90,6 +93,12 @@ impl Peers {
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
             PeersMail::Surveyed(survey) => self.on_surveyed(cx, *survey),
             PeersMail::Abandoned(done) => self.on_abandoned(cx, &done),
+        }
+    }
+
+    pub(crate) fn serve(&mut self, cx: &mut Context, service: Service, event: ServiceEvent) {
+        if cx.shard() == REGISTRY && service == Service::Users {
+            self.users.on_event(cx, &event);
         }
     }
 

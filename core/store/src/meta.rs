@@ -48,6 +48,10 @@ meta_kinds! {
     Catalog = 21,
     /// How much of another node's catalog this node has.
     CatalogCursor = 22,
+    /// What the users file held when it was last compared with the catalog.
+    UsersFile = 23,
+    /// A fact about this node's place in its cluster. The key is its name.
+    NodeFact = 29,
     /// Another node may hold messages that a queue has lent it. The key is the queue id and the broker id.
     Loan = 28,
     /// The definition of a durable subscription.

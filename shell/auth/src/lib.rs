@@ -9,6 +9,8 @@ mod fair;
 mod secrets;
 mod throttle;
 
-pub use accounts::{Accounts, UserStore};
+pub use accounts::{Accounts, Replica, UserStore};
 pub use checker::Checker;
-pub use secrets::{TOKEN_PREFIX, hash_password, is_argon2id, new_token, new_user_id, read_password};
+pub use secrets::{
+    TOKEN_PREFIX, hash_password, hash_password_with_salt, is_argon2id, new_token, new_user_id, read_password,
+};

@@ -39,6 +39,11 @@ pub fn read_password(source: impl Read) -> io::Result<String> {
 
 /// Validates and hashes a new password, which takes tens of milliseconds.
 pub fn hash_password(password: &str) -> Result<PasswordHash, Error> {
+    hash_password_with_salt(password, random())
+}
+
+/// As [`hash_password`], for nodes that must arrive at the same hash independently.
+pub fn hash_password_with_salt(password: &str, salt: [u8; 32]) -> Result<PasswordHash, Error> {
     let normalized = scram::normalize(password);
     let invalid = |rule: &str| Err(ErrorKind::Invalid.error(format!("the password must {rule}")));
     if normalized.is_empty() {
@@ -51,9 +56,12 @@ pub fn hash_password(password: &str) -> Result<PasswordHash, Error> {
         return invalid("be a single line without NUL characters");
     }
     let argon2id = Argon2::default()
-        .hash_password_with_salt(normalized.as_bytes(), &random::<16>())
+        .hash_password_with_salt(normalized.as_bytes(), &salt[16..])
         .map_err(|error| ErrorKind::Storage.error(format!("cannot hash the password: {error}")))?;
-    Ok(PasswordHash { argon2id: argon2id.to_string(), scram: Verifier::new(password, random()) })
+    Ok(PasswordHash {
+        argon2id: argon2id.to_string(),
+        scram: Verifier::new(password, std::array::from_fn(|at| salt[at])),
+    })
 }
 
 /// Returns whether `text` is an Argon2id hash in PHC format that needs at most 256 MiB.

@@ -2,6 +2,7 @@
 
 pub(crate) mod browser;
 mod caller;
+mod guest;
 pub(crate) mod login;
 mod rules;
 mod temporary;
@@ -107,7 +108,13 @@ async fn authorize(
     head: &mut Parts,
 ) -> Result<(), Problem> {
     // Unknown paths lead to nothing but their own errors.
-    let Some(route) = route.filter(|_| scheme != Scheme::None) else { return Ok(()) };
+    let Some(route) = route else { return Ok(()) };
+    if let Principal::Guest(_) = principal {
+        guest::check(app, &head.method, route).await?;
+    }
+    if scheme == Scheme::None {
+        return Ok(());
+    }
     let Some(rule) = Rule::of(&head.method, route) else {
         return Err(match Rule::exists_for(route) {
             true => no_method(head.method.clone(), head.uri.clone()).await,

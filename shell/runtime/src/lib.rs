@@ -24,6 +24,7 @@ mod network;
 mod paths;
 mod postgres;
 mod ready;
+mod registry;
 mod reload;
 mod secret;
 mod serve;

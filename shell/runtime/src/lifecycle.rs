@@ -9,6 +9,7 @@ use crate::config::{ServeConfig, broker_options};
 use crate::exit::ExitReason;
 use crate::network::{Network, Reachable};
 use crate::ready::{self, Ready, ReadyFile};
+use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
 use crate::{descriptors, listeners, tls, users};
@@ -66,9 +67,11 @@ impl Running {
         node.set_users(Arc::clone(&accounts), checker.clone());
         let layered_addresses = layered.addresses().into_iter().flat_map(|(_, addresses)| addresses);
         let others = layered_addresses.chain([http_address]).chain(https_address);
-        users::check_exposure(&accounts, amqp.iter().map(Bound::address).chain(others))?;
+        users::check_exposure(&config.effective, &accounts, amqp.iter().map(Bound::address).chain(others))?;
         let reachable = Reachable { plain: amqp.iter().map(Bound::address).collect(), tls: layered.amqps() };
         let network = Arc::new(Network::new(&config.effective, reachable)?);
+        let registry = Arc::new(Registry::new(Arc::clone(&mailboxes[0])));
+        let sharing = users::share(&config.effective, &accounts, &registry, &network);
         let (to, observer) = (Arc::clone(&mailboxes), Arc::clone(&network));
         let gateway = Arc::new(Gateway::new(config.broker.shards, COMMAND_TIMEOUT, move |shard, id, command| {
             observer.observe(&command);
@@ -127,7 +130,7 @@ impl Running {
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
-        let process = Arc::new(Process { origin, accounts, checker, gateway, holder, events: sender });
+        let process = Arc::new(Process { origin, accounts, checker, gateway, registry, holder, events: sender });
         let shards = shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
             .map_err(|e| ExitReason::system("start the shard threads", &e))?;
         // Each shard reports its recovery; the only other event before readiness is a request to exit.
@@ -135,6 +138,10 @@ impl Running {
             if let Event::Exit(reason) = event {
                 return Err(reason);
             }
+        }
+
+        if let Some(sharing) = sharing {
+            users::follow(sharing, &process.accounts)?;
         }
 
         let (amqp, layered) = if accepts_clients { (amqp, layered) } else { Default::default() };

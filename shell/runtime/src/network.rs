@@ -28,6 +28,7 @@ pub(crate) fn options(effective: &Effective, listeners: &Reachable) -> Result<Ne
     let mut options = NetworkOptions::default();
     options.bridges = effective.bridges.iter().map(BridgeTable::load).collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
+    options.shares_users = options.cluster.is_some() && !crate::postgres::is_configured(effective);
     options.lanes.return_delay_ms = effective.number("lanes.return_delay_ms");
     options.lanes.max_bounces = effective.number("lanes.max_bounces") as u8;
     options.lanes.reclaim_after_ms = effective.number("lanes.reclaim_after_ms");

@@ -6,6 +6,7 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::logging;
 use crate::postgres::Holder;
+use crate::registry::{BASE_ID, Registry};
 use packhorse_auth::{Accounts, Checker};
 use packhorse_broker::{Forward, Level, LoginCheck, Options, Reply, Shard};
 use packhorse_http::Gateway;
@@ -39,6 +40,7 @@ pub(crate) struct Process {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) checker: Checker,
     pub(crate) gateway: Arc<Gateway>,
+    pub(crate) registry: Arc<Registry>,
     pub(crate) events: Sender<Event>,
     pub(crate) holder: Option<Arc<Holder>>,
 }
@@ -56,7 +58,7 @@ impl Host for Process {
     }
 
     fn reply(&self, id: u64, reply: Reply) {
-        self.gateway.reply(id, reply);
+        if id > BASE_ID { self.registry.reply(id, reply) } else { self.gateway.reply(id, reply) }
     }
 
     fn log(&self, shard: ShardId, level: Level, connection: Option<ConnectionId>, text: &str) {

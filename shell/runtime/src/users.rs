@@ -1,18 +1,24 @@
 //! Users in a running broker: their settings, the first administrator, and following the users file.
 
+mod sharing;
+
 use crate::config::invalid;
 use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
+use crate::network::Network;
 use crate::postgres::{self, UsersDatabase};
+use crate::registry::Registry;
 use crate::reload::{Commit, Reloadable};
 use crate::users_file::UsersFile;
-use packhorse_access::{Error, ErrorKind, Policy, Role, Users, shell_word};
+use packhorse_access::{Error, ErrorKind, PasswordHash, Policy, Role, Users, shell_word};
 use packhorse_auth::{Accounts, Checker, UserStore};
-use packhorse_broker::Mail;
+use packhorse_broker::{Mail, StoredUsers};
 use packhorse_net::{Mailbox, Post};
 use packhorse_sasl::Mechanism;
 use packhorse_sql::UserTable;
+use sharing::Sharing;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,9 +52,14 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
     Ok(policy)
 }
 
+/// Returns whether the node gets its users from others. Until then, only nodes can log in from beyond loopback.
+fn joins_cluster(settings: &Effective) -> bool {
+    file(settings).is_some() && !settings.list("cluster.join").is_empty()
+}
+
 /// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in [`start`].
 pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
-    let Some(file) = file(settings) else { return Ok(()) };
+    let Some(file) = file(settings).filter(|_| !joins_cluster(settings)) else { return Ok(()) };
     let has_none = file.load().is_ok_and(|users| users.as_ref().is_none_or(Users::is_empty));
     if has_none && settings.secret("auth.admin_password").is_ok_and(|password| password.is_empty()) {
         return Err(needs_user(&format!("--data {}", shell_word(settings.text("data.dir")))));
@@ -58,11 +69,12 @@ pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
 
 /// Like [`require_user`], for the users of a database, which are known only after connecting.
 pub(crate) fn check_exposure(
+    settings: &Effective,
     accounts: &Accounts,
     mut listeners: impl Iterator<Item = SocketAddr>,
 ) -> Result<(), Mistake> {
     match listeners.find(|address| !address.ip().to_canonical().is_loopback()) {
-        Some(address) if accounts.access().is_open() => {
+        Some(address) if accounts.access().is_open() && !joins_cluster(settings) => {
             Err(Mistake(format!("{address}: {}", needs_user("--store URL"))))
         }
         _ => Ok(()),
@@ -106,6 +118,9 @@ pub(crate) fn start(
         None => Accounts::open(file.clone(), policy, publish),
     };
     let accounts = Arc::new(accounts.map_err(exit)?);
+    if let Err(error) = align_first_admin(&accounts, settings) {
+        tracing::warn!("the administrator from the settings may differ from that of other nodes: {error}");
+    }
     add_first_admin(&accounts, settings).map_err(exit)?;
     if database.is_some() && accounts.access().is_open() && file.version().is_some() {
         tracing::warn!("{} is ignored; add users with `packhorse user add NAME --store URL`", file.path().display());
@@ -121,11 +136,62 @@ pub(crate) fn start(
         );
     }
     let failed = |error| ExitReason::system("start the login threads", &error);
-    if database.is_none() {
-        let watched = Arc::downgrade(&accounts);
-        std::thread::Builder::new().name("users".into()).spawn(move || watch(&file, &watched)).map_err(failed)?;
-    }
     Ok((accounts, Checker::start(Duration::from_millis(settings.number("auth.failure_delay_ms"))).map_err(failed)?))
+}
+
+/// Connects the users file, if there is one, with the catalog of any cluster that the broker is in.
+pub(crate) fn share(
+    settings: &Effective,
+    accounts: &Accounts,
+    registry: &Arc<Registry>,
+    network: &Arc<Network>,
+) -> Option<Arc<Sharing>> {
+    let (registry, network) = (Arc::clone(registry), Arc::clone(network));
+    let sharing = Arc::new(Sharing { file: file(settings)?, registry, network, is_running: false.into() });
+    accounts.set_replica(sharing.clone());
+    Some(sharing)
+}
+
+/// Follows the file and the catalog. Call it when the shards run, and before any listener is served.
+pub(crate) fn follow(sharing: Arc<Sharing>, accounts: &Arc<Accounts>) -> Result<(), ExitReason> {
+    sharing.is_running.store(true, Ordering::Release);
+    if let Err(error) = accounts.reload(None)
+        && accounts.access().is_open()
+    {
+        return Err(ExitReason::Storage(error.text));
+    }
+    let watched = Arc::downgrade(accounts);
+    let thread = std::thread::Builder::new().name("users".into()).spawn(move || watch(&sharing, &watched));
+    thread.map(drop).map_err(|error| ExitReason::system("start the login threads", &error))
+}
+
+/// Returns the users file of a node that starts in a cluster.
+fn shared_file(settings: &Effective) -> Option<UsersFile> {
+    file(settings).filter(|_| !settings.text("cluster.name").is_empty())
+}
+
+/// Returns a hash that is the same on all nodes. A SCRAM salt is public, so it must not derive from the secret.
+fn common_hash(settings: &Effective, password: &str) -> Result<PasswordHash, Error> {
+    let [cluster, user] = ["cluster.name", "auth.admin_user"].map(|name| settings.text(name).as_bytes());
+    packhorse_auth::hash_password_with_salt(password, packhorse_sasl::scram::hmac(cluster, user))
+}
+
+/// Before a file is first shared, removes the random differences between administrators from the same settings.
+fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
+    let Some(file) = shared_file(settings) else { return Ok(()) };
+    let Some(StoredUsers { users, revision: None }) = file.load_revision()? else { return Ok(()) };
+    let (name, password) =
+        (settings.text("auth.admin_user"), settings.secret("auth.admin_password").unwrap_or_default());
+    let password = password.trim_end_matches(['\r', '\n']);
+    let user = users.get(name).filter(|user| user.id != StoredUsers::FIRST_ADMIN_ID);
+    if !user.and_then(|user| user.password.as_ref()).is_some_and(|hash| hash.scram.matches(password)) {
+        return Ok(());
+    }
+    accounts.edit(|users| {
+        let user = users.get_mut(name)?;
+        (user.id, user.password) = (0, Some(common_hash(settings, password)?));
+        Ok(())
+    })
 }
 
 /// An existing user is never overwritten, so that a changed password survives a restart.
@@ -141,7 +207,11 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
     let added = accounts.edit(|users| {
         let user = users.add(name, packhorse_auth::new_user_id())?;
         // A variable that was filled from a file often keeps its line ending.
-        user.password = Some(packhorse_auth::hash_password(password.trim_end_matches(['\r', '\n']))?);
+        let password = password.trim_end_matches(['\r', '\n']);
+        (user.id, user.password) = match shared_file(settings) {
+            Some(_) => (StoredUsers::FIRST_ADMIN_ID, Some(common_hash(settings, password)?)),
+            None => (user.id, Some(packhorse_auth::hash_password(password)?)),
+        };
         user.role = Role::Admin;
         Ok(())
     });
@@ -154,16 +224,21 @@ fn add_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Erro
     Ok(())
 }
 
-fn watch(file: &UsersFile, accounts: &Weak<Accounts>) {
+fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
+    let (file, mut changes) = (&sharing.file, None);
     let (mut seen, mut last_error) = (None, None);
     while let Some(accounts) = accounts.upgrade() {
         let version = file.version();
         // A failed read, as without free descriptors, can succeed later although the file is the same.
-        if version != seen || matches!(last_error, Some(Error { kind: ErrorKind::Storage, .. })) {
+        let is_notified = changes.is_none() && accounts.is_shared();
+        if is_notified || version != seen || matches!(last_error, Some(Error { kind: ErrorKind::Storage, .. })) {
             let result = accounts.reload(None);
             match &result {
+                Ok(true) if is_notified => {
+                    tracing::info!("audit: applied a change that another node made to the users")
+                }
                 Ok(true) => tracing::info!("audit: applied an offline change to {}", file.path().display()),
-                Ok(false) if version.is_none() && seen.is_some() => {
+                Ok(false) if version.is_none() && seen.is_some() && !accounts.is_shared() => {
                     tracing::warn!("{} is missing; its users stay in force until a restart", file.path().display());
                 }
                 Err(error) if last_error.as_ref() != Some(error) => {
@@ -173,8 +248,10 @@ fn watch(file: &UsersFile, accounts: &Weak<Accounts>) {
             }
             (seen, last_error) = (version, result.err());
         }
-        #[expect(clippy::disallowed_methods, reason = "file notifications do not work on every system and volume")]
-        std::thread::sleep(WATCH_INTERVAL);
+        // The file is polled, because notifications do not work on every system and volume.
+        if changes.get_or_insert_with(|| sharing.watch()).recv_timeout(WATCH_INTERVAL).is_ok() {
+            changes = None;
+        }
     }
 }
 

@@ -4,12 +4,16 @@ pub(crate) mod format;
 
 use packhorse_access::{Error, ErrorKind, Users};
 use packhorse_auth::UserStore;
+use packhorse_broker::StoredUsers;
 use std::any::Any;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::ErrorKind::{AlreadyExists, NotADirectory, NotFound};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
+
+/// Begins the comment in which a node of a cluster keeps [`StoredUsers::revision`].
+const REVISION: &str = "# Keep this line. Cluster revision: ";
 
 /// The users of one data directory.
 #[derive(Clone, Debug)]
@@ -75,6 +79,25 @@ impl UsersFile {
         dir.sync_all()
     }
 
+    pub(crate) fn load_revision(&self) -> Result<Option<StoredUsers>, Error> {
+        let path = self.path();
+        match fs::read_to_string(&path) {
+            Ok(text) => format::decode(&text)
+                .map(|users| Some(StoredUsers { users, revision: revision(&text) }))
+                .map_err(|why| {
+                    ErrorKind::Invalid.error(format!("{}: {why}; correct the file or restore it", path.display()))
+                }),
+            // A dangling link, as to a volume that is not mounted, must not open the broker.
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) && !path.is_symlink() => Ok(None),
+            Err(error) => Err(self.failed("read", &error)),
+        }
+    }
+
+    pub(crate) fn save_revision(&self, users: &Users, revision: Option<u64>) -> Result<(), Error> {
+        let comment = revision.map(|revision| format!("{REVISION}{revision}\n")).unwrap_or_default();
+        self.replace(&(comment + &format::encode(users))).map_err(|error| self.failed("write", &error))
+    }
+
     fn failed(&self, action: &str, error: &io::Error) -> Error {
         let denied = error.kind() == io::ErrorKind::PermissionDenied;
         let advice = if denied { "; run this as the owner of the data directory and its files" } else { "" };
@@ -88,20 +111,16 @@ impl UserStore for UsersFile {
     }
 
     fn load(&self) -> Result<Option<Users>, Error> {
-        let path = self.path();
-        match fs::read_to_string(&path) {
-            Ok(text) => format::decode(&text).map(Some).map_err(|why| {
-                ErrorKind::Invalid.error(format!("{}: {why}; correct the file or restore it", path.display()))
-            }),
-            // A dangling link, as to a volume that is not mounted, must not open the broker.
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory) && !path.is_symlink() => Ok(None),
-            Err(error) => Err(self.failed("read", &error)),
-        }
+        Ok(self.load_revision()?.map(|stored| stored.users))
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {
-        self.replace(&format::encode(users)).map_err(|error| self.failed("write", &error))
+        self.save_revision(users, fs::read_to_string(self.path()).ok().and_then(|text| revision(&text)))
     }
+}
+
+fn revision(text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.trim_start_matches('\u{feff}').strip_prefix(REVISION)?.trim().parse().ok())
 }
 
 /// Returns `model` if root is working among another user's files.

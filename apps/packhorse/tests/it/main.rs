@@ -20,6 +20,7 @@ mod manual;
 mod matching;
 mod monitoring;
 mod network;
+mod node_life;
 mod repair;
 mod reports;
 mod settings;

@@ -56,6 +56,8 @@ pub enum NetworkCommand {
     /// Forgets a disconnected peer, given by node name, bridge name or broker id. Messages in doubt become available
     /// here, flagged as redelivered. Answered by [`NetworkReply::Abandoned`] when durable.
     AbandonPeer(String),
+    /// Shares users with the other nodes.
+    Users(super::UserCommand),
 }
 
 /// Selects lanes. A field that is `None` matches all.
@@ -106,6 +108,8 @@ pub enum NetworkReply {
     Management(super::ManagementReply),
     /// The catalog as this node has it.
     Catalog(Box<super::CatalogReport>),
+    /// The users to store and to put in force.
+    Users(Box<super::StoredUsers>),
     /// A peer is forgotten.
     Abandoned {
         /// Lanes that were closed.

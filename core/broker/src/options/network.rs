@@ -302,6 +302,8 @@ pub struct NetworkOptions {
     pub failover_servers: Vec<FailoverServer>,
     /// Whether a transaction that this node does not know may belong to another node; see [`crate::Forward`].
     pub shares_database: bool,
+    /// Whether the shell follows the users in the catalog; see [`crate::UserCommand`].
+    pub shares_users: bool,
     /// The other nodes of that database. Messages are kept for their subscriptions, also if they have never connected.
     pub other_nodes: Vec<OtherNode>,
 }

@@ -8,7 +8,7 @@ use crate::catalog::Change;
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
 use crate::mail::{
-    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, Kind, LanesMail, LinksMail, REGISTRY, Subject,
+    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, Due, Kind, LanesMail, LinksMail, REGISTRY, Subject,
     parse_hex,
 };
 use crate::options::{Bridge, NetworkOptions};
@@ -38,6 +38,10 @@ impl Peers {
             NetworkCommand::AbandonPeer(name) => return self.abandon_named(cx, id, &name),
             NetworkCommand::Forwarded(request) => {
                 cx.outbox.post(Body::Links(LinksMail::Forwarded { id, request }));
+                return Ok(());
+            }
+            NetworkCommand::Users(command) => {
+                self.users.execute(cx, id, command);
                 return Ok(());
             }
             NetworkCommand::CheckReady => {
@@ -201,6 +205,10 @@ impl Peers {
 
 pub(super) fn reply_when_durable(cx: &mut Context, id: u64, reply: NetworkReply) {
     cx.send_when_durable(REGISTRY, CommandStep::Reply(Reply::Network(reply)).of(id));
+}
+
+pub(super) fn reply_when_replicated(cx: &mut Context, id: u64, reply: NetworkReply) {
+    cx.when_defined(Due::mail(REGISTRY, CommandStep::Reply(Reply::Network(reply)).of(id)));
 }
 
 fn check_not_configured(cx: &Context, name: &str) -> Result<(), Refusal> {

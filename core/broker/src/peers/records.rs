@@ -47,6 +47,7 @@ impl Peers {
             MetaKind::Peer => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
             MetaKind::Bridge => self.bridges.recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
             MetaKind::BridgeSwitch => self.bridges.recover_switch(Wire::decode(key)?, Wire::decode(value)?),
+            MetaKind::UsersFile => self.users.file = Wire::decode(value)?,
             MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
             _ => return Ok(()),
         }

@@ -113,8 +113,7 @@ impl Owners {
     fn serve(&mut self, connections: &mut Connections, service: Service, event: ServiceEvent) {
         match service {
             Service::Definitions => self.reconciler().on_event(event),
-            Service::Users => {}
-            Service::Lifecycle => {}
+            Service::Users | Service::Lifecycle => self.peers.serve(&mut self.cx, service, event),
             Service::Transactions => ClusterXa::of(&mut self.broker()).on_event(event),
             Service::ClientIds => self.links.serve_client_ids(&mut self.cx, event),
             Service::Homes => {

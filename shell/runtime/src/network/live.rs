@@ -83,6 +83,10 @@ impl Network {
         }
     }
 
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.state().configured.cluster.is_some()
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.state().is_draining
     }

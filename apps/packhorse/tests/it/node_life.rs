@@ -1,0 +1,94 @@
+//! Users, readiness and removal in a cluster of journal nodes.
+
+use crate::common::{Broker, get, packhorse, refused};
+use std::path::Path;
+use std::process::Command;
+
+const ADMIN: [&str; 2] = ["--set", "auth.admin_password=secret"];
+
+fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
+    let seed = seed.map(Broker::amqp);
+    let mut flags = vec!["--node", node, "--cluster", "shop", "--shards", "2"];
+    flags.extend(["--set", "cluster.secret=a secret of the cluster", "--set", "auth.failure_delay_ms=0"]);
+    flags.extend(seed.iter().flat_map(|seed| ["--join", seed]).chain(more.iter().copied()));
+    std::fs::create_dir_all(dir.join(node)).unwrap();
+    Broker::start(&dir.join(node), &flags)
+}
+
+fn readiness(broker: &Broker) -> String {
+    get(&format!("http://{}", broker.http()), "/readyz")["code"].as_str().unwrap_or("ready").into()
+}
+
+fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
+    let broker = start(dir, node, seed, more);
+    crate::database::until("readiness", || readiness(&broker) == "ready");
+    broker
+}
+
+fn done(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn admin(broker: &Broker, line: &str) -> String {
+    let mut command = broker.command(&Vec::from_iter(line.split(' ')));
+    done(command.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "secret"))
+}
+
+fn offline(dir: &Path, node: &str, line: &str) {
+    done(packhorse().args(line.split(' ')).arg("--data").arg(dir.join(node).join("data")));
+}
+
+#[test]
+fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, file) = (dir.path(), dir.path().join("b/data/users.toml"));
+    let a = joined(dir, "a", None, &ADMIN);
+    let (b, c) = (joined(dir, "b", Some(&a), &[]), joined(dir, "c", Some(&a), &ADMIN));
+    admin(&a, "send q x");
+    assert!(!b.run(&["receive", "q"]).status.success());
+    admin(&c, "user add ann --no-password");
+    assert!(admin(&b, "user list").contains("ann"));
+    let old = std::fs::read(&file).unwrap();
+    offline(dir, "c", "user remove ann");
+    crate::database::until("the removal", || !admin(&b, "user list").contains("ann"));
+    admin(&a, "user add bob --no-password");
+    assert!(!admin(&a, "status").contains("ALARM"));
+    drop((a, b, c));
+    for is_deleted in [false, true] {
+        if is_deleted { std::fs::remove_file(&file) } else { std::fs::write(&file, &old) }.unwrap();
+        let b = start(dir, "b", None, &[]);
+        assert!(!b.run(&["receive", "q"]).status.success());
+        let users = admin(&b, "user list");
+        assert!(users.contains("bob") && !users.contains("ann"), "{users}");
+    }
+}
+
+#[test]
+fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for node in ["a", "b"] {
+        std::fs::create_dir(dir.join(node)).unwrap();
+        Broker::start(&dir.join(node), &ADMIN).kill();
+    }
+    offline(dir, "a", "user add ann --no-password");
+    let a = joined(dir, "a", None, &ADMIN);
+    let b = joined(dir, "b", Some(&a), &ADMIN);
+    crate::database::until("the conflict", || admin(&b, "cluster catalog").contains("ann"));
+    assert!(!admin(&b, "cluster catalog").contains("admin") && !admin(&b, "user list").contains("ann"));
+    admin(&b, "cluster resolve --from a");
+    assert!(admin(&b, "user list").contains("ann"));
+}
+
+#[test]
+fn a_guest_of_a_node_that_has_not_joined_defines_nothing() {
+    let (dir, seed) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let seed = seed.local_addr().unwrap().to_string();
+    let b = start(dir.path(), "b", None, &["--join", &seed]);
+    for line in ["user add eve --no-password", "queue create q", &format!("bridge add out --peer {seed} --include q")] {
+        let (_, said) = refused(b.command(&Vec::from_iter(line.split(' '))));
+        assert!(said.contains("has not caught up"), "{said}");
+    }
+}

@@ -1,0 +1,76 @@
+//! Keeps the users file of a journal node in step with its cluster's catalog.
+
+use crate::network::Network;
+use crate::registry::Registry;
+use crate::users_file::UsersFile;
+use packhorse_access::{Error, ErrorKind, Users};
+use packhorse_auth::{Replica, UserStore};
+use packhorse_broker::{NetworkCommand, NetworkReply, Reply, StoredUsers, UserCommand};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+/// Longer than the broker waits for a silent node.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(crate) struct Sharing {
+    pub(super) file: UsersFile,
+    pub(super) registry: Arc<Registry>,
+    pub(super) network: Arc<Network>,
+    /// The shards have recovered, and answer commands.
+    pub(super) is_running: AtomicBool,
+}
+
+impl Sharing {
+    /// Reports the last exchange as in force. The reply comes when another is due.
+    pub(super) fn watch(&self) -> Receiver<Reply> {
+        self.registry.ask(NetworkCommand::Users(UserCommand::Watch))
+    }
+
+    fn ask(&self, command: UserCommand) -> Result<Option<Box<StoredUsers>>, Error> {
+        match self.registry.ask(NetworkCommand::Users(command)).recv_timeout(TIMEOUT) {
+            Ok(Reply::Network(NetworkReply::Users(users))) => Ok(Some(users)),
+            Ok(_) => Ok(None),
+            Err(_) => Err(ErrorKind::Storage.error(format!(
+                "the journal has not stored the users for the other nodes within {TIMEOUT:?}; check the data disk"
+            ))),
+        }
+    }
+
+    fn exchange(&self) -> Result<Option<Users>, Error> {
+        // An open node gets no lock file.
+        if self.file.load()?.is_none() && self.ask(UserCommand::Read)?.is_none() {
+            return Ok(None);
+        }
+        let _exclusive = self.file.lock()?;
+        let old = self.file.load_revision()?.map(Box::new);
+        let Some(new) = self.ask(UserCommand::Exchange(old.clone()))? else { return Ok(old.map(|old| old.users)) };
+        if old.as_ref() != Some(&new) {
+            self.file.save_revision(&new.users, new.revision)?;
+        }
+        Ok(Some(new.users))
+    }
+}
+
+impl Replica for Sharing {
+    fn is_shared(&self) -> bool {
+        self.network.is_clustered()
+    }
+
+    fn merge(&self, install: &mut dyn FnMut(Option<Users>)) -> Result<(), Error> {
+        if !self.is_running.load(Ordering::Acquire) {
+            return Err(ErrorKind::Storage.error("this node is still reading its cluster's users; try again soon"));
+        }
+        let result = self.exchange().map(&mut *install);
+        if result.is_err() {
+            // A revocation takes effect even if the file cannot be read or written.
+            install(self.ask(UserCommand::Read)?.map(|stored| stored.users));
+        }
+        result
+    }
+
+    fn await_others(&self) -> Result<(), Error> {
+        self.ask(UserCommand::AwaitReplication).map(drop)
+    }
+}
