@@ -3,6 +3,7 @@
 pub(crate) mod bridge;
 pub(crate) mod cluster;
 pub(crate) mod lane;
+mod removal;
 
 use crate::CommandResult;
 use crate::cli::Online;

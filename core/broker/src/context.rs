@@ -8,7 +8,7 @@ pub(crate) use notices::{Notice, Notices};
 use crate::catalog::Catalog;
 use crate::command::Spans;
 use crate::config::Config;
-use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Members, REGISTRY};
+use crate::mail::{Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY};
 use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
@@ -25,6 +25,7 @@ pub(crate) struct Context {
     pub(crate) network: Arc<NetworkOptions>,
     pub(crate) members: Arc<Members>,
     pub(crate) catalog: Catalog,
+    pub(crate) closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.
     pub(crate) has_peers: bool,
     /// Identifies this run to other brokers. It is the same on all shards.

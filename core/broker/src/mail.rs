@@ -3,6 +3,7 @@
 //! The same message serves as mail to another shard and as an event for a higher module of the same shard.
 
 mod client_id;
+mod closure;
 mod cluster;
 mod definitions;
 mod link;
@@ -13,6 +14,7 @@ mod topics;
 mod xa;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
+pub(crate) use closure::Closure;
 pub(crate) use cluster::{
     Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession, Path,
     Service, ServiceEvent, hex, parse_hex,
@@ -79,6 +81,8 @@ impl Due {
 pub(crate) enum Body {
     /// From the shell: the users have changed.
     Access(Arc<Access>),
+    /// To every shard: the node closes to clients, or opens again.
+    Closure(Option<Closure>),
     Topology(TopologyMail),
     Queues(QueuesMail),
     Transactions(TransactionsMail),

@@ -3,14 +3,20 @@
 //! Events change the tables and make [`Peers::tick`] due, which then brings the connections in line with them.
 
 mod bridges;
+mod calls;
 mod cluster;
 mod commands;
 mod connection;
 mod dials;
 mod drain;
+mod facts;
 mod handshake;
 mod join;
+mod placement;
+mod readiness;
 mod records;
+mod remote_bridges;
+mod removal;
 mod reports;
 mod users;
 
@@ -42,6 +48,10 @@ pub(crate) struct Peers {
     bridges: Bridges,
     dials: Dials,
     join: Join,
+    facts: facts::Facts,
+    readiness: readiness::Readiness,
+    removal: removal::Removal,
+    remote_bridges: remote_bridges::RemoteBridges,
     users: users::SharedUsers,
     /// What the lanes were last told.
     defined: Option<Arc<Defined>>,
@@ -88,6 +98,7 @@ impl Peers {
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
             PeersMail::InForce => {}
+            PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
             PeersMail::BridgeReleased(removal, discarded) => self.on_bridge_released(cx, &removal, discarded),
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
@@ -97,8 +108,10 @@ impl Peers {
     }
 
     pub(crate) fn serve(&mut self, cx: &mut Context, service: Service, event: ServiceEvent) {
-        if cx.shard() == REGISTRY && service == Service::Users {
-            self.users.on_event(cx, &event);
+        match service {
+            _ if cx.shard() != REGISTRY => {}
+            Service::Users => self.users.on_event(cx, &event),
+            _ => self.on_lifecycle_event(cx, event),
         }
     }
 
@@ -136,6 +149,7 @@ impl Peers {
 
     fn update(&mut self, cx: &mut Context) {
         self.bridges.prune(cx);
+        let verification_deadline = if cx.shard() == REGISTRY { self.update_life_cycle(cx) } else { None };
         self.plan_dials(cx);
         self.report_defined(cx);
         for session in self.select(&|_| true) {
@@ -149,8 +163,22 @@ impl Peers {
         });
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
-        self.due_ms =
-            self.connections.values().filter_map(|c| c.deadline_ms).chain(next_dial).chain(join_deadline).min();
+        self.due_ms = self
+            .connections
+            .values()
+            .filter_map(|c| c.deadline_ms)
+            .chain(next_dial)
+            .chain(join_deadline)
+            .chain(verification_deadline)
+            .min();
+    }
+
+    fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
+        self.update_removal(cx);
+        self.place_bridges(cx);
+        // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
+        self.plan_dials(cx);
+        self.update_readiness(cx)
     }
 
     fn report_defined(&mut self, cx: &mut Context) {
@@ -164,7 +192,8 @@ impl Peers {
     }
 
     fn plan_dials(&mut self, cx: &Context) {
-        let bridges = self.bridges.all(cx).into_values().filter(|bridge| bridge.enabled);
+        let bridges =
+            self.bridges.all(cx).into_values().filter(|bridge| bridge.enabled && self.readiness.may_run_bridges());
         let bridges = bridges.map(|bridge| (DialPlan::Bridge(bridge.into()), None));
         let wanted = bridges.chain(self.nodes_to_dial(cx)).filter(|_| !self.stopping);
         self.dials.replace(wanted);
@@ -213,6 +242,7 @@ impl Peers {
 
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
+        self.note_refusal(cx, connection.as_ref().is_some_and(|it| it.opened.member.is_some()), &why);
         if let Some(node) = connection.as_ref().and_then(|connection| connection.opened.member) {
             if why.text.starts_with(Stall::SILENCE) {
                 cx.outbox.post(Body::Links(LinksMail::NodeSilent(node)));
@@ -225,7 +255,7 @@ impl Peers {
             return self.dials.fail(cx, token, why);
         }
         let Some(connection) = connection else { return };
-        if !why.is_refusal() {
+        if !why.is_refusal() || why.code == "node-removed" {
             let text = format!("{} disconnected: {}", connection.describe(), why.text);
             return cx.outbox.log(Level::Info, Some(session.connection), text);
         }

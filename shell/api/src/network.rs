@@ -57,6 +57,8 @@ pub struct Bridge {
     pub enabled: bool,
     /// Where it is defined: `file` or `api`.
     pub origin: String,
+    /// The node that runs it. Null if every node does, and outside a cluster.
+    pub runs_on: Option<String>,
     /// `lanes` (exactly once) or `amqp` (at least once), once it has connected.
     pub negotiated_protocol: Option<String>,
     /// The peer's node name or container id, once it has connected.
@@ -252,5 +254,26 @@ pub struct Abandoned {
     pub messages: u64,
 }
 
-responses!(Bridge, BridgePage, RemovedBridge, Discarded, Lane, LanePage, Cluster, Abandoned);
+/// The node to remove.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RemoveArguments {
+    /// A node name or broker id.
+    #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
+    pub node: Option<String>,
+}
+
+/// The progress of a node's removal.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct NodeRemoval {
+    pub node: String,
+    /// Whether the node is empty, and all reachable nodes have forgotten it.
+    pub removed: bool,
+    /// What the removal waits for.
+    pub obstacle: Option<String>,
+}
+
+responses!(NodeRemoval, Bridge, BridgePage, RemovedBridge, Discarded, Lane, LanePage, Cluster, Abandoned);
 pages!(BridgePage.bridges: Bridge, LanePage.lanes: Lane);

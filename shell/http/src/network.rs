@@ -17,11 +17,17 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::network::{
-    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane, LanePage, RemovedBridge,
+    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane, LanePage, NodeRemoval,
+    RemoveArguments, RemovedBridge,
 };
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply, Reply,
 };
+use std::time::{Duration, Instant};
+
+/// How long one request waits for the removal of a node, and how often it looks.
+const REMOVAL_WAIT: Duration = Duration::from_secs(2);
+const REMOVAL_POLL: Duration = Duration::from_millis(100);
 
 /// Refuses a misplaced URL, whose password would be shown wherever the name is.
 fn not_a_url(name: String) -> Result<String, Problem> {
@@ -54,7 +60,11 @@ pub(crate) fn bridge_fields(definition: packhorse_broker::Bridge) -> serde_json:
 }
 
 pub(crate) async fn bridges(app: &App) -> Result<Vec<BridgeReport>, Problem> {
-    match ask(app, NetworkCommand::BridgeList).await? {
+    bridge_reports(app, NetworkCommand::BridgeList).await
+}
+
+pub(crate) async fn bridge_reports(app: &App, command: NetworkCommand) -> Result<Vec<BridgeReport>, Problem> {
+    match ask(app, command).await? {
         NetworkReply::Bridges(bridges) => Ok(bridges),
         _ => Err(Problem::unexpected_reply()),
     }
@@ -306,4 +316,33 @@ pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: 
 pub(crate) async fn discard_stranded(State(app): Shared, request: ApiRequest) -> Answer<Discarded> {
     request.query.allow(&[])?;
     Ok(Json(Discarded { discarded: discarded(&request.caller, &ask(&app, NetworkCommand::DiscardStranded).await?) }))
+}
+
+impl Arguments for RemoveArguments {
+    const RULES: &[(&str, &str)] = &[("node", "a node name or broker id")];
+}
+
+/// Remove a node from the cluster
+///
+/// The node closes its clients' connections and drains, and then all nodes forget it. This continues after the response.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/cluster/remove",
+    request_body = RemoveArguments,
+    responses((status = 200, body = NodeRemoval, description = "The removal has begun; repeat the request until `removed`"))
+))]
+pub(crate) async fn remove_node(State(app): Shared, request: ApiRequest, body: Body) -> Answer<NodeRemoval> {
+    request.query.allow(&[])?;
+    let missing = || Problem::bad("invalid-argument", "node is required: a node name or broker id");
+    let node = RemoveArguments::parse(body)?.node.ok_or_else(missing).and_then(not_a_url)?;
+    request.caller.record_change(format!("remove {node:.255}"));
+    let started = Instant::now();
+    loop {
+        let NetworkReply::Removal { obstacle } = ask(&app, NetworkCommand::RemoveNode(node.clone())).await? else {
+            return Err(Problem::unexpected_reply());
+        };
+        if obstacle.is_none() || started.elapsed() >= REMOVAL_WAIT {
+            return Ok(Json(NodeRemoval { node, removed: obstacle.is_none(), obstacle }));
+        }
+        tokio::time::sleep(REMOVAL_POLL).await;
+    }
 }

@@ -105,6 +105,7 @@ routes! {
         POST "/cluster/resolve" Admin => catalog::resolve_conflicts;
         POST "/cluster/drain" Admin => network::drain;
         DELETE "/cluster/drain" Admin => network::cancel_drain;
+        POST "/cluster/remove" Admin => network::remove_node;
         POST "/cluster/abandon-peer" Admin => network::abandon_peer;
         POST "/cluster/discard-stranded" Admin => network::discard_stranded;
     }

@@ -13,7 +13,7 @@ use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
 use crate::{descriptors, listeners, tls, users};
-use packhorse_broker::Protocol;
+use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_net::{Bound, Handshaker, Mailbox, Post};
 use sd_notify::NotifyState;
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 
 /// Time that a shard has to answer an HTTP request.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a node that waits for its cluster looks for a request to exit.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between attempts to write the ready file to a full disk.
 const READY_FILE_RETRY: Duration = Duration::from_millis(250);
 
@@ -130,7 +132,8 @@ impl Running {
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
-        let process = Arc::new(Process { origin, accounts, checker, gateway, registry, holder, events: sender });
+        let process =
+            Arc::new(Process { origin, accounts, checker, gateway, registry, network, holder, events: sender });
         let shards = shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
             .map_err(|e| ExitReason::system("start the shard threads", &e))?;
         // Each shard reports its recovery; the only other event before readiness is a request to exit.
@@ -142,6 +145,15 @@ impl Running {
 
         if let Some(sharing) = sharing {
             users::follow(sharing, &process.accounts)?;
+        }
+
+        if process.network.is_clustered() {
+            let verified = process.registry.ask(NetworkCommand::AwaitVerification { has_messages: messages > 0 });
+            while verified.recv_timeout(EXIT_CHECK_INTERVAL).is_err() {
+                if let Ok(Event::Exit(reason)) = events.try_recv() {
+                    return Err(reason);
+                }
+            }
         }
 
         let (amqp, layered) = if accepts_clients { (amqp, layered) } else { Default::default() };

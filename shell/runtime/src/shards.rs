@@ -5,10 +5,11 @@ use crate::clock;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::logging;
+use crate::network::Network;
 use crate::postgres::Holder;
 use crate::registry::{BASE_ID, Registry};
 use packhorse_auth::{Accounts, Checker};
-use packhorse_broker::{Forward, Level, LoginCheck, Options, Reply, Shard};
+use packhorse_broker::{Forward, Level, LoginCheck, NetworkReply, Options, Reply, Shard};
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_net::{Door, Host, Limits, Mailbox, Post, Reactor};
@@ -40,6 +41,7 @@ pub(crate) struct Process {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) checker: Checker,
     pub(crate) gateway: Arc<Gateway>,
+    pub(crate) network: Arc<Network>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) events: Sender<Event>,
     pub(crate) holder: Option<Arc<Holder>>,
@@ -58,6 +60,9 @@ impl Host for Process {
     }
 
     fn reply(&self, id: u64, reply: Reply) {
+        if let Reply::Network(NetworkReply::Leaving) = reply {
+            self.network.note_drain();
+        }
         if id > BASE_ID { self.registry.reply(id, reply) } else { self.gateway.reply(id, reply) }
     }
 

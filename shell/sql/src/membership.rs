@@ -33,20 +33,23 @@ const MEMBERS: &str = "
     SELECT host, port, tls_port, advertised, (name <> $2 AND member.holder = node.holder) IS TRUE AS is_peer
     FROM packhorse.member JOIN packhorse.node ON node.id = member.node
     WHERE process <> $1 AND role <> 'adopter' AND state = 'active' AND NOT (draining AND node.holder IS NULL)
+        AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))
     ORDER BY name <> $2, clock_timestamp() - last_seen > '1 minute', is_peer DESC, host, port";
 
-/// A node that was drained and stopped needs no adopter.
+/// A node that was removed, or drained and stopped, needs no adopter.
 const OTHER_NODES: &str = "
     SELECT name, expires FROM packhorse.node
     WHERE name <> $1 AND state = 'active' AND (holder IS NOT NULL OR NOT draining
         OR id = (SELECT outbox_node FROM packhorse.meta)
         OR EXISTS (SELECT FROM packhorse.ref WHERE ref.node = node.id)
-        OR EXISTS (SELECT FROM packhorse.prepared WHERE prepared.node = node.id))";
+        OR EXISTS (SELECT FROM packhorse.prepared WHERE prepared.node = node.id))
+        AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))";
 
 /// Moves the outbox from a draining or sealed node to a running one.
 const PASS_OUTBOX: &str = "
     UPDATE packhorse.meta SET outbox_node = $1
-    WHERE NOT EXISTS (SELECT FROM packhorse.node WHERE id = outbox_node AND state = 'active' AND NOT draining)";
+    WHERE NOT EXISTS (SELECT FROM packhorse.node WHERE id = outbox_node AND state = 'active' AND NOT draining
+        AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed')))";
 
 /// Where a process accepts AMQP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -36,6 +36,17 @@ pub(crate) enum Verb {
         #[command(flatten)]
         online: Online,
     },
+    /// Disconnect the clients of a node, drain it, and have all other nodes forget it
+    Remove {
+        /// Node name or broker id
+        #[arg(value_name = "NODE")]
+        name: String,
+        /// Fail if the node is not removed after this time, such as 10m; the removal continues
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        timeout: Option<Duration>,
+        #[command(flatten)]
+        online: Online,
+    },
     /// Forget a peer that will not return, and deliver here the messages that it has not confirmed
     ///
     /// They are flagged as redelivered, because the peer may have delivered them too.
@@ -71,6 +82,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Drain { cancel: true, online, .. } => request(online, Method::DELETE, DRAIN, "", print_node),
         Verb::Drain { no_wait: true, online, .. } => request(online, Method::POST, DRAIN, "{}", print_node),
         Verb::Drain { timeout, online, .. } => drain(timeout.unwrap_or(Duration::MAX), online),
+        Verb::Remove { name, timeout, online } => super::removal::run(name, timeout.unwrap_or(Duration::MAX), online),
         Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |answer: Answer<Discarded>| {
             outln!("{} discarded", count_is(answer.discarded));
         }),

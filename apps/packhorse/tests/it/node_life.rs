@@ -92,3 +92,21 @@ fn a_guest_of_a_node_that_has_not_joined_defines_nothing() {
         assert!(said.contains("has not caught up"), "{said}");
     }
 }
+
+#[test]
+fn neither_a_copy_nor_a_removed_node_serves_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let a = joined(dir, "a", None, &[]);
+    joined(dir, "b", Some(&a), &[]).done(&["send", "q", "x"]);
+    done(Command::new("cp").current_dir(dir).args(["-r", "b", "c"]));
+    let b = joined(dir, "b", Some(&a), &[]);
+    let copy = start(dir, "c", Some(&a), &[]);
+    assert!(refused(copy.command(&["receive", "q"])).1.contains("is a copy"));
+    assert_eq!([&a, &b, &copy].map(readiness), ["ready", "ready", "copied-directory"]);
+    assert_eq!(a.done(&["cluster", "remove", "b", "--timeout", "2min"]), "node b is removed and can be stopped\n");
+    b.kill();
+    let b = start(dir, "b", Some(&a), &[]);
+    assert!(refused(b.command(&["send", "q", "y"])).1.contains("was removed"));
+    assert_eq!((&*readiness(&b), &*a.done(&["receive", "q", "--count", "1"])), ("node-removed", "x\n"));
+}

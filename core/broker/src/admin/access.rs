@@ -1,14 +1,20 @@
 //! The rights that commands need. They apply to the resolved name, so no spelling of an address evades them.
 
 use super::Executor;
-use crate::command::{Command, Refusal};
+use crate::command::{Command, MessageCommand, Refusal};
 use crate::error::{Error, ErrorKind};
-use crate::mail::Principal;
+use crate::mail::{Closure, Principal};
 use packhorse_access::{Right, Role};
 use packhorse_model::{QueueName, Temporary};
 
 impl Executor<'_> {
     pub(super) fn authorize(&self, user: &Principal, command: &Command) -> Result<(), Refusal> {
+        // An operator may have to move or delete the messages that keep a node from leaving.
+        if let (Some(closure), Command::Messages { command, .. }) = (self.cx.closure, command)
+            && (closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_)))
+        {
+            return Err(closure.refusal());
+        }
         let access = &self.cx.access;
         if access.role(user) == Some(Role::Admin) {
             return Ok(());

@@ -102,7 +102,8 @@ pub(super) fn install(cx: &mut Context, members: Arc<Members>) {
 /// Enters this node in the catalog, also after a change of its name and when it returns after it was abandoned.
 pub(super) fn define_own_node(cx: &mut Context) {
     let (id, value) = (hex(cx.storage.broker_id()), cx.config.broker_name.encode());
-    if cx.catalog.value(Kind::Node, &id).is_none_or(|stored| *stored != value) {
+    let is_removed = cx.catalog.value(Kind::Node, &format!("removed:{id}")).is_some();
+    if !is_removed && cx.catalog.value(Kind::Node, &id).is_none_or(|stored| *stored != value) {
         cx.define(Kind::Node, &id, Some(value), Change::Implicit);
     }
 }

@@ -11,9 +11,9 @@ pub enum NetworkCommand {
     Configure(Box<NetworkOptions>),
     /// Runs the text of a [`crate::ForwardedRequest`]. Answered by [`NetworkReply::Forwarded`].
     Forwarded(String),
-    /// Answered by [`NetworkReply::Done`] if this broker can route topic messages, and refused while it joins a cluster.
+    /// Answered by [`NetworkReply::Done`] if clients should connect here, and otherwise refused with the reason.
     CheckReady,
-    /// Lists all bridges by name. Answered by [`NetworkReply::Bridges`].
+    /// Lists the bridges of this node by name. Answered by [`NetworkReply::Bridges`].
     BridgeList,
     /// Shows the named bridge. Answered by [`NetworkReply::Bridge`].
     BridgeGet(String),
@@ -56,6 +56,16 @@ pub enum NetworkCommand {
     /// Forgets a disconnected peer, given by node name, bridge name or broker id. Messages in doubt become available
     /// here, flagged as redelivered. Answered by [`NetworkReply::Abandoned`] when durable.
     AbandonPeer(String),
+    /// Begins or continues to remove the node with this name or broker id. Answered by [`NetworkReply::Removal`].
+    RemoveNode(String),
+    /// Answered by [`NetworkReply::Done`] when the other nodes have had their chance to refuse this one as a copy,
+    /// which takes at most 7 seconds. Listeners should open only then.
+    AwaitVerification {
+        /// Whether the store had messages at the start. A node without messages and peers does not wait.
+        has_messages: bool,
+    },
+    /// As `BridgeList`, with the bridges that only other nodes run.
+    ClusterBridges,
     /// Shares users with the other nodes.
     Users(super::UserCommand),
 }
@@ -108,6 +118,13 @@ pub enum NetworkReply {
     Management(super::ManagementReply),
     /// The catalog as this node has it.
     Catalog(Box<super::CatalogReport>),
+    /// The progress of a node's removal.
+    Removal {
+        /// What it waits for. `None` when the node is removed.
+        obstacle: Option<String>,
+    },
+    /// Sent unasked with id 0, when a node that shares a database begins to drain because of its removal.
+    Leaving,
     /// The users to store and to put in force.
     Users(Box<super::StoredUsers>),
     /// A peer is forgotten.
@@ -158,11 +175,14 @@ pub struct Stall {
 }
 
 impl Stall {
+    /// How the text begins when the peer has given the reason.
+    pub(crate) const BY_PEER: &str = "closed by the peer: ";
     /// How the text begins when a connection has timed out.
     pub(crate) const SILENCE: &str = "the peer has been silent";
 
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the network.
-    pub(crate) const REFUSALS: [&str; 8] = [
+    pub(crate) const REFUSALS: [&str; 9] = [
+        "node-removed",
         "login-refused",
         "wrong-secret",
         "wrong-cluster",
@@ -242,6 +262,8 @@ pub struct BridgeReport {
     pub definition: Bridge,
     /// Whether the configuration defines it.
     pub from_config: bool,
+    /// The node that runs it. `None` if every node does, and outside a cluster.
+    pub node: Option<String>,
     /// The state of its connection.
     pub state: LinkState,
     /// Why it is not up, or else why one of its lanes is stalled.

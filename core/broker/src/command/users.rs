@@ -33,5 +33,5 @@ pub struct StoredUsers {
 
 impl StoredUsers {
     /// The id of an administrator from the settings, who is added only to a cluster that has none.
-    pub const FIRST_ADMIN_ID: u32 = 1;
+    pub const FIRST_ADMIN_ID: u32 = 0xF125_7AD0;
 }

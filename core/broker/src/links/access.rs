@@ -1,7 +1,7 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users change.
 
 use super::{Addresses, Broker, Event, TxnWork, XaMode};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_access::{Access, Permit, Resource, Right};
 use packhorse_model::{ConnectionId, QueueName};
@@ -46,6 +46,9 @@ impl Broker<'_> {
 
     /// Fails if the login is no longer valid. The front end must then close the connection.
     pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
+        if let Some(closure) = self.cx.closure.filter(|_| *user != Principal::System) {
+            return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
+        }
         Ok(self.cx.access.account(user).map(drop)?)
     }
 

@@ -280,6 +280,8 @@ pub(crate) enum PeersMail {
     Reply(u64, Box<NetworkReply>),
     Surveyed(Box<Survey>),
     Abandoned(Box<Abandonment>),
+    /// The record of this node's removal is durable.
+    Forget(BrokerId),
 }
 
 /// A connection to another broker has logged in and is open.
@@ -316,6 +318,9 @@ pub(crate) enum Subject {
     Bridges,
     Bridge { name: String, new: bool },
     Lanes(LaneFilter),
+    BridgesFor(super::Caller),
+    Departure,
+    LocalBridges,
     Cluster,
 }
 
@@ -330,7 +335,8 @@ pub(crate) struct Abandonment {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AbandonCause {
-    Command(u64),
+    /// With the id of an operator's command, unless the peer was removed from the cluster.
+    Command(Option<u64>),
     /// The peer has abandoned this broker, and has presented a new token on this session.
     NewToken(SessionRef, u64),
 }

@@ -1,7 +1,7 @@
 //! Discovery. Each node tells its peers whom it is connected to, so a new node needs to reach only one seed.
 
 use super::connection::{Connection, Stage};
-use super::{Peers, host_port};
+use super::{Peers, facts, host_port};
 use crate::context::Context;
 use crate::mail::DialPlan;
 use crate::options::Cluster;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 impl Peers {
     /// Returns the seeds, the nodes that have connected before, and those that peers are connected to.
     pub(super) fn nodes_to_dial(&self, cx: &Context) -> Vec<(DialPlan, Option<BrokerId>)> {
-        let Some(cluster) = cx.network.cluster.clone().map(Arc::new) else { return Vec::new() };
+        let cluster = cx.network.cluster.clone().filter(|_| !self.facts.has(facts::FORGOTTEN));
+        let Some(cluster) = cluster.map(Arc::new) else { return Vec::new() };
         let known = self.known_members(&cluster).filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));
         let reported = self.connections.values().flat_map(|connection| &connection.members);
         let others = reported.map(|member| (&member.address, member.broker)).chain(known);

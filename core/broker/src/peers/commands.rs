@@ -3,7 +3,7 @@
 use super::connection::Stage;
 use super::handshake::MAX_PEERS;
 use super::records::KnownPeer;
-use super::{DialKey, Peers, bridges, hex};
+use super::{DialKey, Peers, bridges, facts, hex, placement};
 use crate::catalog::Change;
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
@@ -45,14 +45,26 @@ impl Peers {
                 return Ok(());
             }
             NetworkCommand::CheckReady => {
-                return self.check_ready().map(|()| cx.outbox.reply(id, Reply::Network(NetworkReply::Done)));
+                return self.check_ready(cx).map(|()| cx.outbox.reply(id, Reply::Network(NetworkReply::Done)));
             }
-            NetworkCommand::BridgeList => Subject::Bridges,
+            NetworkCommand::RemoveNode(name) => return self.removal.request(cx, id, &name),
+            NetworkCommand::AwaitVerification { has_messages } => {
+                self.readiness.waiters.push((id, has_messages));
+                return Ok(());
+            }
+            NetworkCommand::BridgeList => Subject::LocalBridges,
+            NetworkCommand::ClusterBridges => Subject::Bridges,
             NetworkCommand::BridgeGet(name) => Subject::Bridge { name, new: false },
             NetworkCommand::BridgePut(bridge) => self.put_bridge(cx, *bridge)?,
             NetworkCommand::BridgeEnable { name, enabled } => {
-                self.bridges.get(cx, &name).ok_or_else(|| no_bridge(&name))?;
-                self.bridges.switch(cx, &name, enabled);
+                if !self.has_bridge(cx, &name) {
+                    return Err(no_bridge(&name));
+                }
+                if self.shares_bridges() && bridges::configured(cx, &name).is_none() {
+                    placement::switch(cx, &name, enabled);
+                } else {
+                    self.bridges.switch(cx, &name, enabled);
+                }
                 self.dials.retry_now();
                 cx.outbox.info(format!("bridge \"{name}\" {}", if enabled { "started" } else { "stopped" }));
                 Subject::Bridge { name, new: false }
@@ -67,7 +79,7 @@ impl Peers {
         self.update(cx);
         let survey = Body::Lanes(LanesMail::Survey(Box::new(self.survey(cx, id, subject))));
         if is_change {
-            cx.send_when_durable(REGISTRY, survey);
+            cx.when_defined(Due::mail(REGISTRY, survey));
         } else {
             cx.outbox.post(survey);
         }
@@ -81,7 +93,7 @@ impl Peers {
             self.select(&|c| c.opened.member.is_some()).into_iter().for_each(|session| self.end(cx, session));
         }
         if options.cluster.as_ref().map(|c| &c.name) != cx.network.cluster.as_ref().map(|c| &c.name) {
-            self.drain(cx, false)?;
+            self.set_draining(cx, false);
         }
         self.bridges.before_reload(cx, &options.bridges);
         let options = Arc::new(options);
@@ -93,20 +105,26 @@ impl Peers {
     fn put_bridge(&mut self, cx: &mut Context, bridge: Bridge) -> Result<Subject, Refusal> {
         bridge.check().map_err(|error| invalid("invalid-bridge", error.to_string()))?;
         check_not_configured(cx, &bridge.name)?;
-        let (name, new) = (bridge.name.clone(), self.bridges.get(cx, &bridge.name).is_none());
-        if new && self.bridges.len() >= MAX_PEERS {
+        let (name, new) = (bridge.name.clone(), !self.has_bridge(cx, &bridge.name));
+        if new && self.bridges.len().max(placement::list(cx, None).len()) >= MAX_PEERS {
             return Err(conflict(
                 "bridge-limit",
                 format!("a broker has at most {MAX_PEERS} bridges; remove one first"),
             ));
         }
         cx.outbox.info(format!("bridge \"{name}\" to {} {}", bridge.peer, if new { "added" } else { "replaced" }));
-        self.bridges.put(cx, bridge);
+        if self.shares_bridges() {
+            placement::put(cx, bridge);
+        } else {
+            self.bridges.put(cx, bridge);
+        }
         Ok(Subject::Bridge { name, new })
     }
 
     fn remove_bridge(&mut self, cx: &mut Context, id: u64, name: String, force: bool) -> Result<(), Refusal> {
-        self.bridges.get(cx, &name).ok_or_else(|| no_bridge(&name))?;
+        if !self.has_bridge(cx, &name) {
+            return Err(no_bridge(&name));
+        }
         check_not_configured(cx, &name)?;
         let is_peer = |peer: &KnownPeer| matches!(&peer.bridge, Some((bridge, true)) if bridge.as_str() == name);
         let peers = self.known.iter().filter(|(_, peer)| is_peer(peer)).map(|(id, _)| *id).collect();
@@ -116,9 +134,10 @@ impl Peers {
 
     pub(super) fn on_bridge_released(&mut self, cx: &mut Context, removal: &BridgeRemoval, discarded: u64) {
         self.bridges.remove(cx, &removal.name);
+        placement::remove(cx, &removal.name);
         cx.outbox.info(format!("bridge \"{}\" removed", removal.name));
         let reply = if removal.force { NetworkReply::Discarded(discarded) } else { NetworkReply::Done };
-        reply_when_durable(cx, removal.id, reply);
+        reply_when_replicated(cx, removal.id, reply);
     }
 
     fn drain(&mut self, cx: &mut Context, draining: bool) -> Result<Subject, Refusal> {
@@ -126,13 +145,21 @@ impl Peers {
             let detail = "this broker is in no cluster, so there is no node to move its messages to".into();
             return Err(conflict("not-clustered", detail));
         }
+        if !draining && cx.network.cluster.is_some() && self.facts.has(facts::REMOVED) {
+            return Err(conflict("node-removed", super::handshake::removed().text));
+        }
+        self.set_draining(cx, draining);
+        Ok(Subject::Cluster)
+    }
+
+    pub(super) fn set_draining(&mut self, cx: &mut Context, draining: bool) {
+        self.removal.departure.take_if(|_| !draining);
         if std::mem::replace(&mut self.draining, draining) != draining {
             cx.outbox
                 .info(if draining { "draining: all messages move to other nodes" } else { "drain canceled" }.into());
             self.compare_bridges(cx);
             cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Draining(draining)));
         }
-        Ok(Subject::Cluster)
     }
 
     /// A name may match several peers, for example a lost node and its replacement. Connected ones are left alone.
@@ -163,7 +190,7 @@ impl Peers {
                 format!("{} disconnected peers match {name:?}; give one broker id: {}", peers.len(), ids.join(", "));
             return Err(conflict("peer-ambiguous", detail));
         };
-        self.abandon(cx, peer, AbandonCause::Command(id));
+        self.abandon(cx, peer, AbandonCause::Command(Some(id)));
         Ok(())
     }
 
@@ -184,13 +211,18 @@ impl Peers {
             AbandonCause::Command(id) => {
                 if let Some(known) = self.known.remove(&done.peer) {
                     cx.storage.set_meta(MetaKind::Peer, done.peer.encode(), None);
-                    if known.cluster.is_some() {
+                    if known.cluster.is_some() && id.is_some() {
                         cx.define(Kind::Node, &hex(done.peer), None, Change::Explicit);
                     }
-                    cx.outbox.info(format!("peer \"{}\" abandoned", known.node));
+                    cx.outbox.info(format!(
+                        "peer \"{}\" {}",
+                        known.node,
+                        if id.is_some() { "abandoned" } else { "removed" }
+                    ));
                 }
                 (self.token_key, self.refusal) = (None, None);
                 self.dials.retry_now();
+                let Some(id) = id else { return cx.catalog.release() };
                 reply_when_durable(cx, id, NetworkReply::Abandoned { lanes: done.lanes, messages: done.messages });
             }
             AbandonCause::NewToken(session, token) => {

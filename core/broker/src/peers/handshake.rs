@@ -4,7 +4,7 @@
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
 use super::records::KnownPeer;
-use super::{Peers, bridges, hex};
+use super::{Peers, bridges, facts, hex};
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
@@ -37,6 +37,10 @@ fn protocol_error(text: &str) -> Stall {
 
 fn remedy(cx: &Context, peer: BrokerId) -> String {
     format!("to accept it, run `packhorse cluster abandon-peer {}` on broker \"{}\"", hex(peer), cx.config.broker_name)
+}
+
+pub(super) fn removed() -> Stall {
+    Stall::new("node-removed", "the node was removed from the cluster, and can join again only with an empty store")
 }
 
 fn superseded() -> Stall {
@@ -218,7 +222,12 @@ impl Peers {
         let hello = connection.hello.as_ref().expect("the peer has said hello");
         self.authenticate(cx, connection)?;
         let descends = |run: &u64| hello.lineage.descends_from(*run);
+        let is_node = connection.opened.member.is_some();
         match self.known.get(&hello.broker) {
+            _ if is_node && facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) => Err(removed()),
+            _ if is_node && self.facts.has(facts::FORGOTTEN) => {
+                Err(Stall::new("closing", "the node has left the cluster"))
+            }
             _ if self.abandoning.contains(&hello.broker) => Err(Stall::new("closing", "old lanes are being closed")),
             Some(known) if descends(&known.incarnation) && !known.copies.iter().any(descends) => {
                 Ok(Some(known.own_token))
@@ -311,6 +320,7 @@ impl Peers {
                 cx.outbox.warn(format!("{peer} has this node's name; give each node its own --node"));
             }
             self.announce_members(cx);
+            self.on_accepted_by_node(cx);
         }
     }
 

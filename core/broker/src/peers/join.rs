@@ -193,7 +193,7 @@ impl Peers {
     }
 
     /// The refusal names no address, because readiness is public.
-    pub(super) fn check_ready(&self) -> Result<(), Refusal> {
+    pub(super) fn check_joined(&self) -> Result<(), Refusal> {
         let detail = match self.join.state.0 {
             Routing::Open => return Ok(()),
             Routing::Deferred => "this node is waiting for the subscriptions of the other nodes; try again soon",

@@ -48,6 +48,7 @@ impl Peers {
             MetaKind::Bridge => self.bridges.recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
             MetaKind::BridgeSwitch => self.bridges.recover_switch(Wire::decode(key)?, Wire::decode(value)?),
             MetaKind::UsersFile => self.users.file = Wire::decode(value)?,
+            MetaKind::NodeFact => self.facts.recover(key, Wire::decode(value)?),
             MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
             _ => return Ok(()),
         }
@@ -75,7 +76,7 @@ pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
     out
 }
 
-fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, Malformed> {
+pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, Malformed> {
     Ok(Bridge {
         name,
         peer: host_port(&Wire::get(input)?),

@@ -1,9 +1,8 @@
 //! Reports and alarms about bridges and the cluster.
 
-use super::commands::no_bridge;
 use super::connection::{Connection, Stage};
 use super::dials::Dial;
-use super::{DialKey, Peers, bridges, host_port};
+use super::{DialKey, Peers, bridges, facts, host_port, placement, remote_bridges, removal};
 use crate::command::{Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply, PeerReport, Reply, Stall, Traffic};
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
@@ -33,17 +32,20 @@ impl Peers {
         }
     }
 
-    pub(super) fn on_surveyed(&self, cx: &mut Context, mut survey: Survey) {
+    pub(super) fn on_surveyed(&mut self, cx: &mut Context, mut survey: Survey) {
         let reply = match &survey.subject {
-            Subject::Bridges => NetworkReply::Bridges(
-                self.bridges.all(cx).into_values().map(|bridge| self.bridge_report(cx, bridge, &survey)).collect(),
-            ),
-            Subject::Bridge { name, new } => match self.bridges.all(cx).remove(name) {
-                Some(bridge) => {
-                    NetworkReply::Bridge { bridge: self.bridge_report(cx, bridge, &survey).into(), new: *new }
-                }
-                None => return cx.outbox.reply(survey.id, Reply::Refused(no_bridge(name))),
-            },
+            Subject::LocalBridges => NetworkReply::Bridges(self.bridge_reports(cx, &survey)),
+            Subject::Bridges => {
+                return self.remote_bridges.reply(cx, survey.id, None, self.bridge_reports(cx, &survey));
+            }
+            Subject::Bridge { name, new } => {
+                let local = self.bridges.all(cx).remove(name).map(|bridge| self.bridge_report(cx, bridge, &survey));
+                return self.remote_bridges.reply(cx, survey.id, Some((name.clone(), *new)), Vec::from_iter(local));
+            }
+            Subject::BridgesFor(caller) => {
+                return remote_bridges::respond(cx, *caller, self.bridge_reports(cx, &survey));
+            }
+            Subject::Departure => return self.on_departure_surveyed(cx, &survey),
             Subject::Lanes(filter) => {
                 let limit = filter.limit.unwrap_or(usize::MAX);
                 let more = survey.lanes.len() > limit;
@@ -74,6 +76,10 @@ impl Peers {
         self.state(self.dials.get(&key), &|connection| connection.dial.as_ref() == Some(&key))
     }
 
+    fn bridge_reports(&self, cx: &Context, survey: &Survey) -> Vec<BridgeReport> {
+        self.bridges.all(cx).into_values().map(|bridge| self.bridge_report(cx, bridge, survey)).collect()
+    }
+
     fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
         let (terms, dial) = (bridges::terms(&bridge), self.dials.get(&DialKey::Bridge(bridge.name.clone())));
         let (state, stall) = self.bridge_state(&bridge);
@@ -86,7 +92,9 @@ impl Peers {
         let pulls_nothing =
             names_no_queue && protocol == Some(BridgeProtocol::Amqp) && terms.receives && traffic.lanes == 0;
         let hint = "a plain AMQP peer cannot list its queues; include them by name, or create them here";
+        let is_everywhere = placement::list(cx, Some(&bridge.name)).iter().any(|it| it.node.is_none());
         BridgeReport {
+            node: (cx.network.cluster.is_some() && !is_everywhere).then(|| cx.config.broker_name.clone()),
             from_config: bridges::configured(cx, &bridge.name).is_some(),
             definition: Bridge { password: None, ..bridge },
             state,
@@ -98,7 +106,7 @@ impl Peers {
         }
     }
 
-    fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
+    pub(super) fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
         let mut peers = self.nodes(cx);
         for peer in &mut peers {
             let (traffic, stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
@@ -120,7 +128,9 @@ impl Peers {
 
     /// Returns the other nodes by name, and then the addresses that no node has answered at.
     fn nodes(&self, cx: &Context) -> Vec<PeerReport> {
-        let Some(cluster) = &cx.network.cluster else { return Vec::new() };
+        let Some(cluster) = cx.network.cluster.as_ref().filter(|_| !self.facts.has(facts::FORGOTTEN)) else {
+            return Vec::new();
+        };
         let mut nodes = Vec::new();
         for id in self.known_members(cluster) {
             let (known, broker) = (&self.known[&id], Some(id));
@@ -140,6 +150,7 @@ impl Peers {
         sort_by(&mut nodes, |a, b| a.node.cmp(&b.node));
         for (key, dial) in self.dials.iter().filter(|(_, dial)| !dial.is_own_seed()) {
             if let DialKey::Node(address) = key
+                && !removal::is_removed_seed(cx, address, dial.broker)
                 && (dial.broker.is_none() || nodes.iter().all(|node| node.broker != dial.broker))
             {
                 let (state, stall) = self.state(Some(dial), &|connection| connection.dial.as_ref() == Some(key));
@@ -159,7 +170,13 @@ impl Peers {
         });
         let refusal = self.refusal.clone().filter(|(_, at_ms)| cx.now.mono_ms() < at_ms + REFUSAL_ALARM_MS);
         let refusal = refusal.map(|(text, _)| Alarm { code: "peer-refused", text });
-        self.join_alarm(cx).into_iter().chain(bridges).chain(nodes).chain(refusal).collect()
+        self.closure_alarm()
+            .or_else(|| self.join_alarm(cx))
+            .into_iter()
+            .chain(bridges)
+            .chain(nodes)
+            .chain(refusal)
+            .collect()
     }
 }
 

@@ -46,6 +46,7 @@ impl Owners {
             network: Arc::default(),
             members: Arc::default(),
             catalog: Catalog::new(store.broker()),
+            closure: None,
             has_peers: false,
             incarnation: seed.hash_one((store.broker(), store.run())).max(1),
             entropy: (seed, 0),
@@ -97,6 +98,10 @@ impl Owners {
                 connections.for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
+            Body::Closure(closure) => {
+                cx.closure = closure;
+                connections.for_each(|_, frontend| frontend.on_event(&mut self.broker(), Event::AccessChanged));
+            }
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),

@@ -7,6 +7,7 @@ mod fairness;
 mod homes;
 mod identity;
 mod joining;
+mod life_cycle;
 mod matching;
 mod plain;
 mod propagation;

@@ -26,7 +26,10 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
             others.extend(report.durable.then_some(Definition::Subscription(report.definition, state)));
         }
     }
-    let bridges = network::bridges(app).await?.into_iter().filter(|bridge| !bridge.from_config);
+    let bridges = network::bridge_reports(app, packhorse_broker::NetworkCommand::ClusterBridges)
+        .await?
+        .into_iter()
+        .filter(|bridge| !bridge.from_config);
     others.extend(bridges.map(|bridge| Definition::Bridge(Box::new(bridge.definition))));
     Ok(queues.into_iter().map(|(name, state)| Definition::Queue(name, state)).chain(others).collect())
 }

@@ -45,6 +45,7 @@ pub(super) fn bridge(report: BridgeReport) -> Bridge {
         hostname: definition.hostname,
         enabled: definition.enabled,
         origin: if report.from_config { "file" } else { "api" }.into(),
+        runs_on: report.node,
         negotiated_protocol: report.protocol.map(|protocol| protocol.as_str().into()),
         peer_name: report.peer_name,
         connects_total: report.connects_total,

@@ -13,7 +13,10 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
         report
     };
     match command {
-        NetworkCommand::BridgeList => NetworkReply::Bridges(names.map(bridge).collect()),
+        NetworkCommand::RemoveNode(_) => NetworkReply::Removal { obstacle: None },
+        NetworkCommand::BridgeList | NetworkCommand::ClusterBridges => {
+            NetworkReply::Bridges(names.map(bridge).collect())
+        }
         NetworkCommand::BridgeGet(name) | NetworkCommand::BridgeEnable { name, .. } => {
             NetworkReply::Bridge { bridge: Box::new(bridge(name)), new: false }
         }
@@ -44,6 +47,7 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
 pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
     match (method, path) {
         ("put", "/api/v1/bridges/{bridge}") => Some(r#"{"peer": "b", "include": ["q"]}"#),
+        ("post", "/api/v1/cluster/remove") => Some(r#"{"node": "b"}"#),
         ("post", "/api/v1/cluster/resolve") => Some(r#"{"from": "b"}"#),
         ("post", "/api/v1/cluster/abandon-peer") => Some(r#"{"peer": "b"}"#),
         _ => None,

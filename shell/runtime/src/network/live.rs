@@ -83,6 +83,11 @@ impl Network {
         }
     }
 
+    /// Notes a drain that the node has begun by itself.
+    pub(crate) fn note_drain(&self) {
+        self.state().is_draining = true;
+    }
+
     pub(crate) fn is_clustered(&self) -> bool {
         self.state().configured.cluster.is_some()
     }

@@ -122,3 +122,17 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
     );
     assert!(!a.done(&["subscription", "list"]).contains("prices"));
 }
+
+#[test]
+fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
+    let Some(site) = Site::new() else { return };
+    let (a, b) = (start(&site, "a"), start(&site, "b"));
+    until("the connection", || b.done(&["cluster", "status"]).contains(" up "));
+    a.done(&["subscription", "create", "s", "--topic", "t"]);
+    a.done(&["send", "topic://t", "1"]);
+    b.done(&["cluster", "remove", "a", "--timeout", "2min"]);
+    a.kill();
+    send(&site, "topic://t", "2");
+    assert_eq!(receive(&b, "t", "s", "2"), "1\n2\n");
+    until("the end of all alarms", || !b.done(&["status"]).contains("ALARM"));
+}

@@ -73,6 +73,9 @@ impl Connection {
                     self.expel(broker, &error.into());
                 }
             }
+            Notice::Revoked(Error { kind: ErrorKind::NotJoined, text }) => {
+                self.expel(broker, &Refused::new("amqp:connection:forced", text));
+            }
             Notice::Revoked(error) => self.expel(broker, &error.into()),
             Notice::ClientIdGranted => {
                 self.accept_open(broker, &super::open::CAPABILITIES);

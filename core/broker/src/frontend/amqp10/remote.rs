@@ -160,5 +160,5 @@ fn closed_by_peer(error: Option<&codec::Error<'_>>) -> Stall {
         None => ("", describe(error)),
     };
     let code = Stall::REFUSALS.into_iter().chain(["closing"]).find(|known| *known == code);
-    Stall::new(code.unwrap_or("connection-lost"), format!("closed by the peer: {text}"))
+    Stall::new(code.unwrap_or("connection-lost"), format!("{}{text}", Stall::BY_PEER))
 }

@@ -209,12 +209,15 @@ fn a_message_that_is_undeliverable_here_moves_on_and_blocks_no_other() {
 }
 
 #[test]
-fn a_drain_waits_for_a_bridge_that_the_other_nodes_lack() {
+fn a_drain_waits_for_a_configured_bridge_that_the_other_nodes_lack() {
     for adds_bridge in [false, true] {
         meshes(3, |mesh| {
             [A, B].into_iter().for_each(|node| mesh.join(node, "main", SECRET));
             mesh.isolated.push(C);
-            mesh.bridge(B, C, |bridge| bridge.include = vec!["q".into()]);
+            let mut bridge = packhorse_broker::Bridge::new("c", packhorse_broker::HostPort::new("c", 5672));
+            bridge.include = vec!["q".into()];
+            mesh.options[B].network.bridges = vec![bridge];
+            mesh.configure(B);
             ["q", "other"].into_iter().for_each(|queue| mesh[B].fill(queue, 0..5));
             mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
             assert_eq!([mesh.depths("q"), mesh.depths("other")], [[0, 5, 0], [5, 0, 0]]);

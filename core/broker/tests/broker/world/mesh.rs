@@ -188,8 +188,7 @@ impl Mesh {
 
     pub(crate) fn ask(&mut self, node: usize, command: NetworkCommand) -> Result<NetworkReply, &'static str> {
         self.run();
-        let reply = self[node].ask(Command::Network(command));
-        self.run();
+        let reply = self.execute(node, Command::Network(command));
         match reply {
             Reply::Network(reply) => Ok(reply),
             Reply::Refused(refusal) => Err(refusal.code),
@@ -214,7 +213,9 @@ impl Mesh {
     }
 
     pub(crate) fn bridges(&mut self, node: usize) -> Vec<BridgeReport> {
-        let Ok(NetworkReply::Bridges(bridges)) = self.ask(node, NetworkCommand::BridgeList) else { panic!("no list") };
+        let Ok(NetworkReply::Bridges(bridges)) = self.ask(node, NetworkCommand::ClusterBridges) else {
+            panic!("no list")
+        };
         bridges
     }
 

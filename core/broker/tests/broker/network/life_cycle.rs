@@ -1,0 +1,185 @@
+//! Readiness, the removal of nodes, and the bridges and users that nodes share.
+
+use super::{A, B, C, fresh};
+use crate::permissions::users;
+use crate::world::{Mesh, meshes};
+use packhorse_access::Users;
+use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand, NetworkReply, StoredUsers, UserCommand};
+
+fn join(mesh: &mut Mesh, nodes: &[usize]) {
+    nodes.iter().for_each(|node| mesh.join(*node, "main", "secret"));
+    mesh.pass(1_000);
+}
+
+fn readiness(mesh: &mut Mesh, node: usize) -> &'static str {
+    mesh.ask(node, NetworkCommand::CheckReady).err().unwrap_or("ready")
+}
+
+/// Returns the obstacle.
+fn remove(mesh: &mut Mesh, at: usize, node: &str) -> Result<Option<String>, &'static str> {
+    mesh.ask(at, NetworkCommand::RemoveNode(node.into()))?;
+    mesh.pass(2_000);
+    match mesh.ask(at, NetworkCommand::RemoveNode(node.into()))? {
+        NetworkReply::Removal { obstacle } => Ok(obstacle),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn only_the_node_that_drains_or_has_the_wrong_secret_is_not_ready() {
+    meshes(2, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
+        assert_eq!([A, B].map(|node| readiness(mesh, node)), ["ready", "draining"]);
+        mesh.join(B, "main", "mistyped");
+        [A, B].into_iter().for_each(|node| mesh.crash(node));
+        mesh.pass(1_000);
+        assert_eq!([A, B].map(|node| readiness(mesh, node)), ["ready", "wrong-secret"]);
+    });
+}
+
+#[test]
+fn a_copy_stays_closed_until_the_other_nodes_accept_it() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.start_on(C, mesh.snapshot(B, C));
+        join(mesh, &[C]);
+        assert_eq!([A, B, C].map(|node| readiness(mesh, node)), ["ready", "ready", "copied-directory"]);
+        mesh.isolated = vec![B, C];
+        [B, C].into_iter().for_each(|node| mesh.crash(node));
+        assert_eq!(readiness(mesh, C), "copied-directory");
+        mesh.ask(A, NetworkCommand::AbandonPeer("b".into())).unwrap();
+        mesh.isolated = vec![B];
+        mesh.pass(15_000);
+        assert_eq!(readiness(mesh, C), "ready");
+    });
+}
+
+#[test]
+fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
+    for at in [A, B] {
+        meshes(3, |mesh| {
+            join(mesh, &[A, B, C]);
+            mesh[B].fill("q", 0..5);
+            let backup = mesh.snapshot(B, B);
+            mesh.isolated = vec![C];
+            mesh.cut(C);
+            assert_eq!(
+                ["c", "x", "b"].map(|node| remove(mesh, at, node)),
+                [Err("node-unreachable"), Err("node-not-found"), Ok(None)]
+            );
+            assert_eq!((readiness(mesh, B), remove(mesh, A, "a")), ("node-removed", Err("node-needed")));
+            mesh.isolated = vec![B];
+            mesh.pass(5_000);
+            mesh.isolated.clear();
+            mesh.start_on(B, backup);
+            assert_eq!((mesh.consume(C, "q", 5_000), readiness(mesh, B)), (fresh(0..5), "node-removed"));
+            assert_eq!([A, C].map(|node| (mesh.cluster(node).peers.len(), mesh[node].alarms().len())), [(1, 0); 2]);
+        });
+    }
+}
+
+#[test]
+fn a_removal_names_its_obstacle_and_can_be_canceled() {
+    meshes(2, |mesh| {
+        join(mesh, &[A, B]);
+        super::limit(mesh, A, "q", 3);
+        [A, B].into_iter().for_each(|node| mesh[node].fill("q", 0..3));
+        let obstacle = remove(mesh, A, "b").unwrap().unwrap();
+        assert!(obstacle.starts_with("3 messages") && obstacle.contains("node \"a\""), "{obstacle}");
+        assert_eq!(readiness(mesh, B), "node-leaving");
+        mesh.ask(B, NetworkCommand::ClusterDrain(false)).unwrap();
+        mesh.pass(1_000);
+        assert_eq!(readiness(mesh, B), "ready");
+    });
+}
+
+#[test]
+fn a_static_bridge_delivers_the_messages_of_all_nodes_also_after_its_own_has_left() {
+    for is_older_than_cluster in [false, true] {
+        meshes(3, |mesh| {
+            mesh.isolated = vec![C];
+            join(mesh, if is_older_than_cluster { &[] } else { &[A, B] });
+            mesh.bridge(B, C, |_| {});
+            join(mesh, &[A, B]);
+            assert_eq!(mesh.bridges(A)[0].node.as_deref(), is_older_than_cluster.then_some("b"));
+            mesh[A].fill("q", 0..2);
+            mesh[B].fill("q", 2..7);
+            assert_eq!(remove(mesh, A, "b"), Ok(None));
+            mesh.isolated.clear();
+            assert_eq!(mesh.consume(C, "q", 5_000), fresh(0..7));
+        });
+    }
+}
+
+#[test]
+fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.bridge(B, C, |bridge| bridge.direction = BridgeDirection::Pull);
+        for (enabled, state) in [(false, LinkState::Disabled), (true, LinkState::Up)] {
+            mesh.ask(A, NetworkCommand::BridgeEnable { name: "c".into(), enabled }).unwrap();
+            assert_eq!([A, B].map(|node| mesh.bridges(node)[0].state), [state; 2]);
+        }
+        mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
+        mesh.crash(B);
+        mesh[C].fill("q", 0..3);
+        mesh.pass(1_000);
+        assert_eq!((mesh.depths("q"), mesh.bridges(B).remove(0).node), (vec![3, 0, 0], Some("a".into())));
+        mesh.ask(B, NetworkCommand::BridgeRemove("c".into())).unwrap();
+        assert_eq!([A, B].map(|node| mesh.bridges(node).len()), [0; 2]);
+    });
+}
+
+#[test]
+fn bridges_of_one_name_from_before_the_catalog_keep_running_on_their_nodes() {
+    meshes(3, |mesh| {
+        for (node, queue) in [(A, "x"), (B, "y")] {
+            mesh.bridge(node, C, |bridge| bridge.include = vec![queue.into()]);
+        }
+        join(mesh, &[A, B]);
+        mesh[A].fill("x", 0..1);
+        mesh[B].fill("y", 0..1);
+        assert_eq!([mesh.depths("x"), mesh.depths("y")], [[0, 0, 1]; 2]);
+    });
+}
+
+/// Does the shell's part, and returns the new content of the users file.
+fn exchange(mesh: &mut Mesh, node: usize, file: Option<&StoredUsers>) -> StoredUsers {
+    let reply = mesh.ask(node, NetworkCommand::Users(UserCommand::Exchange(file.cloned().map(Box::new))));
+    mesh[node].command(0, packhorse_broker::Command::Network(NetworkCommand::Users(UserCommand::Watch)));
+    mesh.pass(1_000);
+    let Ok(NetworkReply::Users(users)) = reply else { panic!("{reply:?}") };
+    *users
+}
+
+#[test]
+fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
+    let revoke = |users: &mut Users, right: &str| {
+        users.get_mut("ann").unwrap().revoke(&"#".parse().unwrap(), right.parse().unwrap()).unwrap();
+    };
+    meshes(2, |mesh| {
+        mesh.options.iter_mut().for_each(|options| options.network.shares_users = true);
+        join(mesh, &[A, B]);
+        let first = users(&[("ann", ""), ("bob", "q=send")]);
+        let mut a = exchange(mesh, A, Some(&StoredUsers { users: first.clone(), revision: None }));
+        let mut b = exchange(mesh, B, None);
+        assert_eq!(b.users, first);
+        mesh.isolated = vec![B];
+        mesh.cut(B);
+        a.users.remove("bob").unwrap();
+        revoke(&mut a.users, "send");
+        a = exchange(mesh, A, Some(&a));
+        b.users.get_mut("bob").unwrap().limits.links = Some(1);
+        revoke(&mut b.users, "receive");
+        b = exchange(mesh, B, Some(&b));
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        // B crashes before it has written this result.
+        exchange(mesh, B, Some(&b));
+        mesh.crash(B);
+        for (node, file) in [(B, b), (A, a)] {
+            assert_eq!(exchange(mesh, node, Some(&file)).users, users(&[("ann", "#=browse,create")]));
+        }
+    });
+}
