@@ -26,7 +26,9 @@ impl TxnWork {
         if !broker.cx.network.shares_database {
             return None;
         }
-        let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, may_be_unprepared: false, owner, text });
+        // These verbs concern only prepared branches, all of which the database knows.
+        let may_be_unprepared = !matches!(request, TxnRequest::Branch { verb: Verb::Commit | Verb::Forget, .. });
+        let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, may_be_unprepared, owner, text });
         Some(Box::new(match request {
             TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
@@ -101,7 +103,7 @@ pub(super) fn take_fallback(txns: &mut TxnWork, answer: &TxnAnswer) -> Option<Bo
         (Forward::Scan(scan), TxnAnswer::Reply { reply: Reply::Xids(page), .. }) => scan.local.clone_from(page),
         (Forward::Scan(_), _) => return None,
         (Forward::Request(request), TxnAnswer::Reply { reply, .. }) => {
-            request.may_be_unprepared = reply.code() != Code::NotThere
+            request.may_be_unprepared &= reply.code() != Code::NotThere
         }
         (Forward::Request(_), _) => {}
     }
