@@ -13,6 +13,7 @@ mod homes;
 mod incoming;
 mod inlet;
 mod interests;
+mod leftovers;
 mod matching;
 mod outgoing;
 mod outlet;

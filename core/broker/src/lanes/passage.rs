@@ -47,6 +47,7 @@ pub(super) enum Scope {
     NotBorrowed,
     LentBy(BrokerId),
     NotLentBy(BrokerId),
+    PublishedAt(BrokerId),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +84,7 @@ impl Cargo {
         self.below.is_none_or(|below| sequence < below)
             && match self.scope {
                 Scope::All => true,
+                Scope::PublishedAt(node) => origin.is_some_and(|origin| origin.route.starts_with(&node.0)),
                 Scope::NotBorrowed => lender().is_none_or(|node| node == own),
                 Scope::LentBy(node) => lender() == Some(node),
                 Scope::NotLentBy(node) => lender() != Some(node),

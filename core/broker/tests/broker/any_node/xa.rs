@@ -286,3 +286,29 @@ fn beside_a_node_that_takes_no_calls_only_own_branches_are_decided() {
         },
     );
 }
+
+#[test]
+fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer() {
+    for (next, crashes) in [(A, false), (A, true), (B, false), (C, true)] {
+        clusters(3, |mesh| {
+            mesh[A].fill("q", 0..3);
+            let [a, b, _] = managers(mesh);
+            let r = mesh[B][b.c].receiver("q", 1);
+            mesh.pass(500);
+            assert_eq!(b.xa(mesh, "start", "1"), "declared");
+            let txn = mesh[B][b.c].links[b.control].declared[0].clone();
+            mesh[B][b.c].decide_in(&txn, r, 0, Some(packhorse_amqp10::codec::Outcome::Accepted), true);
+            mesh.run();
+            assert_eq!(["end", "prepare"].map(|verb| b.xa(mesh, verb, "1")), [OK; 2]);
+            if crashes {
+                mesh.crash(B)
+            } else {
+                mesh[B].kill(b.c)
+            }
+            assert_eq!(a.xa(mesh, "rollback", "1"), OK);
+            mesh.pass(300);
+            assert_eq!(mesh.depths("q"), [3, 0, 0]);
+            assert_eq!(mesh.consume(next, "q", 300), [(0, 1), (1, 0), (2, 0)]);
+        });
+    }
+}

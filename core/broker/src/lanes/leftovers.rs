@@ -1,0 +1,59 @@
+//! Returns the messages that consumers have left behind to their first node, while that still has later ones.
+//!
+//! They resume their positions there. If they waited for demand, the next consumer would get the later messages first.
+
+use super::Env;
+use super::pairing::Pairing;
+use super::passage::{Flow, Scope};
+use super::station::Station;
+use crate::options::LaneOptions;
+use packhorse_model::{BrokerId, QueueKind, QueueName};
+
+/// How long leftovers wait for another local consumer.
+const DELAY_MS: u64 = 200;
+/// More than this is a backlog, as after a drain, and stays until there is demand.
+const MAX_LEFTOVERS: u64 = 2048;
+
+impl Station {
+    /// As [`Station::send`], and pushes the leftovers of one node.
+    pub(super) fn send_with_leftovers(&mut self, env: &mut Env<'_>, name: &QueueName) {
+        let Some(node) = self.owner_of_leftovers(env) else { return self.send(env, name) };
+        self.steer(node, Flow::Pushed, Scope::PublishedAt(node));
+        self.send(env, name);
+        self.steer(node, Flow::Usual, Scope::All);
+    }
+
+    fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
+        for pairing in self.pairings.iter_mut().filter(|it| it.is_node() && it.session.peer() == node) {
+            (pairing.passage.flow, pairing.passage.cargo.scope) = (flow, scope);
+        }
+    }
+
+    /// Returns the node that the oldest ready message should go back to.
+    fn owner_of_leftovers(&self, env: &mut Env<'_>) -> Option<BrokerId> {
+        let has_more = |it: &&Pairing| it.is_node() && it.remote.supply > 0 && it.remote.refusal.is_none();
+        let is_unwanted = self.activity.demand.consumers == 0
+            && (1..=MAX_LEFTOVERS).contains(&env.ready())
+            && self.pairings.iter().all(|it| !it.has_demand() && (it.session.is_cluster() || !it.pushes()));
+        if !is_unwanted || self.custody.is_some() || !may_return(env) {
+            return None;
+        }
+        let origin =
+            env.queues.lend(env.cx, env.id, |queue, _, _| queue.first_ready().and_then(|at| queue.origin_of(at)))??;
+        let mut nodes = self.pairings.iter().filter(has_more).map(|it| it.session.peer());
+        let node = nodes.find(|node| origin.route.starts_with(&node.0))?;
+        self.activity.active_ms.is_none_or(|at_ms| env.has_reached(at_ms + DELAY_MS)).then_some(node)
+    }
+}
+
+fn may_return(env: &Env<'_>) -> bool {
+    let network = &env.cx.network;
+    // A queue with limits might take back only some, which the others would then overtake.
+    let limits = env.queue().filter(|queue| !queue.has_groups()).map(|queue| &queue.settings().limits);
+    limits.is_some_and(|limits| limits.max_messages.is_none() && limits.max_bytes.is_none())
+        && env.id.kind() == QueueKind::Queue
+        && !env.id.is_transient()
+        && !env.shared.draining
+        && network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute)
+        && network.lanes.return_delay_ms <= LaneOptions::default().return_delay_ms
+}
