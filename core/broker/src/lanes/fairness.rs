@@ -72,11 +72,14 @@ impl Station {
         let starving =
             self.pairings.iter().filter(|_| has_backlog && self.activity.active_ms.is_some()).filter(is_starving);
         if self.interleaves || starving.clone().next().is_some() {
-            self.interleaves = has_backlog;
+            // A backlog of one is gone after each delivery, and back before the consumer has credit again.
+            let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
+            let continues = has_backlog || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
+            self.interleaves = continues;
             env.queues.lend(env.cx, env.id, |queue, _, _| {
                 let mut interleaving = Interleaving(queue);
                 starving.for_each(|pairing| interleaving.invite(pairing.session.peer()));
-                if !has_backlog {
+                if !continues {
                     interleaving.end();
                 } else if is_arriving {
                     interleaving.on_arrival();
