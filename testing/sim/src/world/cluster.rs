@@ -21,6 +21,9 @@ use std::task::Poll;
 /// Interval between two steps of the director.
 pub(super) const STEP_US: u64 = 100_000;
 
+/// Long enough to notice a message that waits.
+const CALM_US: u64 = WAIT_LIMIT_US * 5 / 4;
+
 /// How long connected nodes may take to agree on their definitions.
 const CONVERGENCE_US: u64 = 5_000_000;
 
@@ -119,7 +122,7 @@ impl Director {
                 None
             }
             Stage::Healing if self.is_healed(world) => Some(self.begin_calm(world)),
-            Stage::Calm(before) if elapsed_us >= self.calm_us() => {
+            Stage::Calm(before) if elapsed_us >= self.calm_us() && self.partition.is_none() => {
                 let oracle = &mut world.books.cluster.oracle;
                 if self.rule.count(oracle.checks()) == before {
                     if elapsed_us < PROGRESS_US {
@@ -187,14 +190,14 @@ impl Director {
 
     /// Returns the least duration of the calm period.
     fn calm_us(&self) -> u64 {
-        if matches!(self.rule, Rule::Busy | Rule::Brief) { WAIT_LIMIT_US * 5 / 4 } else { STEP_US }
+        if matches!(self.rule, Rule::Busy | Rule::Brief) { CALM_US } else { STEP_US }
     }
 
     fn begin_calm(&mut self, world: &mut World) -> Stage {
         // New messages must go round a broken link. Those that were in transit on it wait until it is repaired.
         let breaks_link = self.has_operators && world.hosts.len() > 2 && self.draw.chance(20);
         if breaks_link {
-            self.separate(world, 1, self.calm_us());
+            self.separate(world, 1, CALM_US);
         }
         let oracle = &mut world.books.cluster.oracle;
         oracle.begin_calm(world.now_us, WAIT_LIMIT_US, breaks_link);

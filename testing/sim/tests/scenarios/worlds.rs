@@ -2,7 +2,7 @@
 //! each run has enough messages and faults.
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
-use packhorse_sim::{NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
+use packhorse_sim::{CLUSTER_SEEDS, NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -21,7 +21,7 @@ fn settings(seed: u64, shards: u16) -> Settings {
 
 #[test]
 fn the_same_seed_gives_the_same_digest_in_two_processes() {
-    for seed in [11, 12, 13, NETWORK_SEEDS + 1] {
+    for seed in [11, 12, 13, NETWORK_SEEDS + 1, CLUSTER_SEEDS + 1] {
         for shards in [1, 2] {
             let (one, two) = (run_in_subprocess(seed, shards), run_in_subprocess(seed, shards));
             assert!(one.contains("digest"), "{one}");
@@ -38,6 +38,15 @@ fn a_topic_feeds_subscriptions_on_four_shards_through_faults() {
         let verdict = run(&Settings::new(TOPIC_SEEDS + seed));
         assert!(verdict.breaches.is_empty(), "topic seed {seed}: {:?}", verdict.breaches);
         assert!(verdict.hits.iter().sum::<u64>() > 0, "topic seed {seed}: no fault hit anything");
+    }
+}
+
+#[test]
+fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
+    // Seed 62 sends groups while a link is broken, and seed 81 has a steady backlog of one message.
+    for seed in (1..=20).chain([62, 81]) {
+        let verdict = run(&Settings::new(CLUSTER_SEEDS + seed));
+        assert!(verdict.breaches.is_empty(), "cluster seed {seed}: {:?}", verdict.breaches);
     }
 }
 

@@ -10,6 +10,9 @@ use std::task::Poll;
 enum Step {
     /// An operator begins only when all nodes are connected.
     Waiting,
+    /// `cluster remove` is repeated on random nodes.
+    Removing(Option<Request>),
+    /// `cluster drain`, which `abandon-peer` follows.
     Draining,
     /// The node at this distance from the removed one is told to forget it.
     Forgetting(usize, Option<Request>),
@@ -39,16 +42,28 @@ impl Replacement {
             Step::Waiting if world.hosts[count - 1].setup.joins_at_us <= world.now_us && is_meshed(world) => {
                 world.note(|_| format!("node {host} is being drained"));
                 world.record_fault("replacement", host, true);
-                disconnect(world, |person| person.host == host);
-                self.step = Step::Draining;
+                self.step = if world.draw.chance(70) {
+                    Step::Removing(None)
+                } else {
+                    disconnect(world, |person| person.host == host);
+                    Step::Draining
+                };
             }
+            Step::Removing(None) => {
+                let command = Command::Network(NetworkCommand::RemoveNode(world.hosts[host].name.clone()));
+                let asked = world.draw.below(count);
+                self.step = Step::Removing(Some(Request::send(world, asked, command)));
+            }
+            Step::Removing(Some(request)) => match request.poll(world) {
+                Poll::Pending => {}
+                Poll::Ready(Some(Reply::Network(NetworkReply::Removal { obstacle: None }))) => {
+                    retire(world, host);
+                    self.step = Step::Forgetting(count, None);
+                }
+                Poll::Ready(_) => self.step = Step::Removing(None),
+            },
             Step::Draining if drain(world, host) => {
-                world.note(|_| format!("node {host} is drained and loses its disk"));
-                world.die(host, crate::seam::Death::Kill);
-                let machine = &mut world.hosts[host];
-                (machine.starts_at, machine.disk) = (None, Some(SimDisk::new(world.draw.number())));
-                let seeds: Vec<_> = (0..count).filter(|other| *other != host).map(address_of).collect();
-                machine.setup.node.network.cluster.iter_mut().for_each(|cluster| cluster.seeds.clone_from(&seeds));
+                retire(world, host);
                 self.step = Step::Forgetting(1, None);
             }
             Step::Forgetting(distance, None) if *distance == count => {
@@ -72,6 +87,17 @@ impl Replacement {
         }
         false
     }
+}
+
+/// Ends a node for good, and prepares its machine for a new one.
+fn retire(world: &mut World, host: usize) {
+    let count = world.hosts.len();
+    world.note(|_| format!("node {host} is drained and loses its disk"));
+    world.die(host, crate::seam::Death::Kill);
+    let machine = &mut world.hosts[host];
+    (machine.starts_at, machine.disk) = (None, Some(SimDisk::new(world.draw.number())));
+    let seeds: Vec<_> = (0..count).filter(|other| *other != host).map(address_of).collect();
+    machine.setup.node.network.cluster.iter_mut().for_each(|cluster| cluster.seeds.clone_from(&seeds));
 }
 
 /// Asks for a drain, which a restart may have ended, and returns whether it is complete.
