@@ -24,6 +24,7 @@ cargo xtask bench KIND
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
   openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
+  bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline

@@ -200,11 +200,16 @@ impl Running {
 
     /// What our broker says of itself: `/api/v1/status`. `None`: a peer.
     pub(crate) fn status(&self) -> Result<Option<Value>, String> {
-        let Some(http) = self.http() else { return Ok(None) };
+        self.http().map(|_| self.get("status")).transpose()
+    }
+
+    /// Returns a resource below `/api/v1/` of our broker.
+    pub(crate) fn get(&self, resource: &str) -> Result<Value, String> {
+        let http = self.http().ok_or("only Packhorse has this API")?;
         let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
-        let response = agent.get(format!("http://{http}/api/v1/status")).call();
+        let response = agent.get(format!("http://{http}/api/v1/{resource}")).call();
         let body = response.and_then(|r| r.into_body().read_to_string()).map_err(|e| format!("{http}: {e}"))?;
-        serde_json::from_str(&body).map(Some).map_err(|e| format!("status: {e}: {body}"))
+        serde_json::from_str(&body).map_err(|e| format!("{resource}: {e}: {body}"))
     }
 
     /// Kills it with SIGKILL and waits until it is gone; its folder stays. A peer is killed by its script.

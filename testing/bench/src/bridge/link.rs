@@ -14,6 +14,8 @@ const MAX_CHUNKS: usize = 4096;
 
 #[derive(Default)]
 struct State {
+    target: Option<String>,
+    bytes: u64,
     latency: Duration,
     down: bool,
     dropped: bool,
@@ -28,17 +30,31 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn to(target: &str) -> Result<Link, String> {
+        Link::unconnected().inspect(|link| link.redirect(target))
+    }
+
+    /// Returns a link that refuses connections until [`Link::redirect`].
+    pub(super) fn unconnected() -> Result<Link, String> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
         let address = listener.local_addr().map_err(|e| e.to_string())?.to_string();
         let link = Link { address, state: Arc::default() };
-        let (state, target) = (Arc::clone(&link.state), target.to_string());
+        let state = Arc::clone(&link.state);
         spawn(move || {
             for client in listener.incoming().flatten().take_while(|_| !lock(&state).dropped) {
                 // A failure closes the client's socket, and its broker dials again.
-                let _ = connect(client, &target, &state);
+                let _ = connect(client, &state);
             }
         });
         Ok(link)
+    }
+
+    pub(super) fn redirect(&self, target: &str) {
+        lock(&self.state).target = Some(target.into());
+    }
+
+    /// Returns the bytes that it has carried in both directions.
+    pub(super) fn bytes(&self) -> u64 {
+        lock(&self.state).bytes
     }
 
     pub(super) fn set_round_trip(&self, ms: u64) {
@@ -70,11 +86,9 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().expect("no panic under this lock")
 }
 
-fn connect(client: TcpStream, target: &str, state: &Arc<Mutex<State>>) -> io::Result<()> {
+fn connect(client: TcpStream, state: &Arc<Mutex<State>>) -> io::Result<()> {
     let mut locked = lock(state);
-    if locked.down {
-        return Ok(());
-    }
+    let Some(target) = locked.target.as_ref().filter(|_| !locked.down) else { return Ok(()) };
     let (client, server) = (Arc::new(client), Arc::new(TcpStream::connect(target)?));
     for (from, to) in [(&client, &server), (&server, &client)] {
         to.set_nodelay(true)?;
@@ -89,6 +103,7 @@ fn forward(from: Arc<TcpStream>, to: Arc<TcpStream>, state: Arc<Mutex<State>>) {
     spawn(move || {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(length @ 1..) = (&*from).read(&mut buffer) {
+            lock(&state).bytes += length as u64;
             let due = Instant::now() + lock(&state).latency;
             if sender.send((due, buffer[..length].to_vec())).is_err() {
                 return;

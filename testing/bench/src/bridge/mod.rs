@@ -1,5 +1,6 @@
 //! Benchmarks of bridges, and tests of bridges to other brokers.
 
+mod catalog;
 mod foreign;
 mod link;
 mod scale;
@@ -22,6 +23,8 @@ enum Part {
     Throughput,
     /// Memory, reconnect time and idle CPU time with many queues
     Scale,
+    /// A cluster with many definitions: the time to join, the cost of a reconnect, and idle CPU time
+    Catalog,
     /// Push to and pull from Artemis, Classic and RabbitMQ, with a cut and a kill
     Foreign,
 }
@@ -29,7 +32,7 @@ enum Part {
 #[derive(Args)]
 pub(crate) struct Options {
     /// What to run
-    #[arg(value_enum, default_values = ["throughput", "scale"])]
+    #[arg(value_enum, default_values = ["throughput", "scale", "catalog"])]
     parts: Vec<Part>,
     /// The binary of the broker and the load generator
     #[arg(long, env = "PACKHORSE_BIN")]
@@ -52,6 +55,9 @@ pub(crate) struct Options {
     /// The smaller number of queues for `scale`; the larger is ten times that
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=50_000))]
     queues: u64,
+    /// The larger number of definitions for `catalog`; the smaller is a fifth of that
+    #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(5..=250_000))]
+    definitions: u64,
     /// Where the brokers keep their data
     #[arg(long, default_value = "target")]
     dir: PathBuf,
@@ -61,6 +67,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     options.parts.iter().try_for_each(|part| match part {
         Part::Throughput => throughput::run(options),
         Part::Scale => scale::run(options),
+        Part::Catalog => catalog::run(options),
         Part::Foreign => foreign::run(options),
     })
 }
