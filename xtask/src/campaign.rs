@@ -8,6 +8,7 @@ pub(crate) const USAGE: &str = "\
 cargo xtask campaign [--record] [PART…]
 
 Runs all parts, which takes hours, or the named ones. A failed part does not stop the others.
+The part `upgrade` needs PACKHORSE_OLD_BIN, the path of a broker without the catalog.
 
   --list     list the parts and their commands
   --record   replace the results in docs/durability-report.md and docs/mutants.md
@@ -43,6 +44,10 @@ const PARTS: &[Part] = &[
     ("backlog", "bench backlog", false),
     ("returns", "bench returns", false),
     ("cluster", "crash --nodes 3", true),
+    ("balanced", "crash --balanced 100", true),
+    ("balanced", "crash --balanced 100 --store postgres", true),
+    ("upgrade", "crash --upgrade 6", true),
+    ("catalog", "bench bridge catalog --profile release", false),
     ("bridges", "crash --nodes 2 --bridges --kills 200", true),
     ("postgres", "test postgres", false),
     ("postgres", "crash --store postgres", true),
@@ -52,6 +57,7 @@ const PARTS: &[Part] = &[
     ("sim", "sim --seeds 20000", true),
     ("sim", "sim --network --seeds 2000", false),
     ("sim-topics", "sim --topics --seeds 2000", false),
+    ("sim-cluster", "sim --cluster --seeds 5000", false),
     ("mutants", "mutants", true),
 ];
 

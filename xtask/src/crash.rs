@@ -10,7 +10,7 @@ use std::process::Command;
 /// Help text of the task.
 pub(crate) const USAGE: &str = "\
 cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | --transform N | --giant BYTES |
-                  --failover N | --nodes N | --store postgres | --planted [--seed S] [ARGS…]
+                  --failover N | --nodes N | --balanced N | --upgrade N | --store postgres | --planted [--seed S] [ARGS…]
 
   --kills N      kill the broker with SIGKILL N times under load, then check the clients' histories
   --power N      the same with power cuts, which lose unsynced data (needs root and /dev/fuse)
@@ -22,6 +22,9 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --giant BYTES  kill the broker before, during and after commits of transactions of this size
   --nodes N      kill the nodes of a cluster and disturb their connections; takes --kills [default: 100],
                  --messages [default: 10000 per kill], and --bridges for a ring of static bridges instead
+  --balanced N   kill nodes of a cluster N times, and separate and replace them, while clients pick nodes at random;
+                 takes --store [default: journal] and --wait-limit-ms [default: 2000]
+  --upgrade N    upgrade N clusters node by node under load; takes --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
   --store postgres  the same, with N from --kills [default: 50]
@@ -75,7 +78,12 @@ impl Wanted {
         let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
         let record = command::take_flag(&mut rest, "--record");
         let bridges = rest.iter().any(|word| word == "--bridges");
-        match command::take(&mut rest, "--store")?.as_deref() {
+        let store = command::take(&mut rest, "--store")?;
+        let on_postgres = store.as_deref() == Some("postgres");
+        match store.as_deref() {
+            Some("postgres") if rest.iter().any(|word| word == "--balanced") => {
+                rest.push("--store=postgres".to_owned())
+            }
             Some("postgres") => {
                 let faults = command::take(&mut rest, "--kills")?.unwrap_or_else(|| "50".to_owned());
                 rest.extend(["--postgres".to_owned(), faults]);
@@ -86,6 +94,11 @@ impl Wanted {
         for (verb, kind) in [
             // First, because it takes --kills as an option.
             ("nodes", if bridges { "bridges" } else { "cluster" }),
+            (
+                "balanced",
+                if on_postgres { "PostgreSQL cluster behind a balancer" } else { "cluster behind a balancer" },
+            ),
+            ("upgrade", "rolling upgrade"),
             ("postgres", "PostgreSQL take-over"),
             (KILLS, "kills"),
             (POWER, "power cuts"),
@@ -200,6 +213,10 @@ mod tests {
         assert_eq!(recorded.arguments, ["kills", "--count", "400", "--faults"]);
         assert_eq!(parse("--kills 9 --nodes 3"), Ok(wanted("campaign", "nodes --count 3 --kills 9")));
         assert_eq!(parse("--store postgres"), Ok(wanted("campaign", "postgres --count 50")));
+        assert_eq!(
+            parse("--store postgres --balanced 9"),
+            Ok(wanted("campaign", "balanced --count 9 --store=postgres"))
+        );
         assert_eq!(parse("--xa 20"), Ok(wanted("campaign", "xa --count 20")));
         assert_eq!(parse("--pipeline 1000"), Ok(wanted("campaign", "pipeline --count 1000")));
         assert!(parse("").is_err());

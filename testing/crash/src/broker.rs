@@ -30,7 +30,12 @@ pub(crate) fn binary() -> PathBuf {
 /// Returns the command `packhorse serve` for `<dir>/data` and free ports, with `flags` added. Inherited `PACKHORSE_*`
 /// variables are removed.
 pub fn serve(dir: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(binary());
+    serve_with(&binary(), dir, flags)
+}
+
+/// Like [`serve`], with another binary.
+pub(crate) fn serve_with(binary: &Path, dir: &Path, flags: &[&str]) -> Command {
+    let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PACKHORSE_") {
             command.env_remove(name);

@@ -1,13 +1,14 @@
 //! Requests to the management API, one connection each.
 
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::fmt::Display;
 use std::time::Duration;
 use ureq::Agent;
 use ureq::http::Request;
 
-/// Returns the status and the body of the response. A body that is not JSON becomes `Null`.
-pub(crate) fn request(to: SocketAddr, method: &str, path: &str, body: &str) -> Result<(u16, Value), String> {
+/// Returns the status and the body of the response. A body that is not JSON becomes `Null`. `to` is an address, which
+/// may follow `NAME:PASSWORD@`.
+pub(crate) fn request(to: impl Display, method: &str, path: &str, body: &str) -> Result<(u16, Value), String> {
     let exchange = || -> Result<_, ureq::Error> {
         let config = Agent::config_builder().proxy(None).http_status_as_error(false);
         let agent = config.timeout_global(Some(Duration::from_secs(60))).build().new_agent();

@@ -4,6 +4,7 @@
 //! This crate uses the broker only as its users do: through the command line, the wire protocols, HTTP, exit codes and
 //! the operating system's view of the process. Inputs are drawn from seeds, and a failed test prints how to repeat it.
 
+pub mod balanced;
 mod books;
 mod broker;
 mod client;

@@ -10,10 +10,10 @@ use packhorse_crash::harness::{self, Campaign, ClientOptions, Death, KillNine, K
 use packhorse_crash::nodes::{self, Topology};
 use packhorse_crash::power::{FailedFlush, Layer, PowerCut};
 use packhorse_crash::transact::{Figures, deaths, failover, giant, pipeline};
-use packhorse_crash::{planted, postgres};
+use packhorse_crash::{balanced, planted, postgres};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[derive(Parser)]
 #[command(about = "Kills the real broker while clients work, and judges what they saw", version)]
@@ -42,6 +42,10 @@ enum Verb {
     Giant(Branches),
     /// Connects --count brokers, then kills them and disturbs their connections while messages move
     Nodes(Nodes),
+    /// Kills nodes of a cluster --count times, and separates and replaces them, while clients pick nodes at random
+    Balanced(Balanced),
+    /// Upgrades a cluster of an older binary under load, one node at a time, --count times
+    Upgrade(Upgrade),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
     Postgres(Postgres),
     /// Runs a worker process for `transform`
@@ -121,6 +125,27 @@ struct Nodes {
 }
 
 #[derive(clap::Args)]
+struct Balanced {
+    #[command(flatten)]
+    run: Branches,
+    /// The store of the nodes
+    #[arg(long, default_value = "journal", value_parser = ["journal", "postgres"])]
+    store: String,
+    /// How long a message may wait for a consumer while there is no fault
+    #[arg(long, default_value_t = packhorse_workload::cluster::WAIT_LIMIT_US / 1000)]
+    wait_limit_ms: u64,
+}
+
+#[derive(clap::Args)]
+struct Upgrade {
+    #[command(flatten)]
+    run: Branches,
+    /// A broker binary of a version without the catalog
+    #[arg(long, env = "PACKHORSE_OLD_BIN")]
+    from: PathBuf,
+}
+
+#[derive(clap::Args)]
 struct Postgres {
     #[command(flatten)]
     run: Branches,
@@ -137,6 +162,10 @@ fn main() -> ExitCode {
         Verb::Transform(options) => branches(&options, "transform", transformed),
         Verb::Giant(options) => branches(&options, "giant", giant::run),
         Verb::Nodes(options) => network(&options),
+        Verb::Balanced(options) => behind_balancer(&options),
+        Verb::Upgrade(Upgrade { run, from }) => {
+            branches(&run, "upgrade", |dir, count, seed| balanced::upgrade(dir, &from, count, seed))
+        }
         Verb::Postgres(Postgres { run, lease_ms }) => branches(&run, "postgres", |dir, faults, seed| {
             postgres::run(dir, postgres::Plan { faults, lease_ms, seed })
         }),
@@ -205,6 +234,15 @@ fn network(options: &Nodes) -> Result<bool, String> {
     let (kills, messages) = (options.kills, options.messages.unwrap_or(options.kills * 10_000));
     branches(&options.run, "nodes", |dir, count, seed| {
         nodes::run(dir, nodes::Plan { topology, nodes: count as usize, kills, messages, seed })
+    })
+}
+
+fn behind_balancer(options: &Balanced) -> Result<bool, String> {
+    let start = || packhorse_postgres::Postgres::start().ok_or("PostgreSQL's server programs are missing");
+    let database = (options.store == "postgres").then(start).transpose()?;
+    let (database, wait_limit) = (database.as_ref(), Duration::from_millis(options.wait_limit_ms));
+    branches(&options.run, "balanced", |dir, kills, seed| {
+        balanced::run(dir, balanced::Plan { kills, database, wait_limit, seed })
     })
 }
 

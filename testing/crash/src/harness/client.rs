@@ -6,15 +6,15 @@ use super::history;
 use super::options::ClientOptions;
 use super::orders::{self, Order, Orders};
 use super::roles::{self, Kind};
+use super::socket::Socket;
 use packhorse_history::Event;
 use packhorse_workload::books::Books;
 use packhorse_workload::client::{self, Around, Person, Role};
 use packhorse_workload::draw::Draw;
 use packhorse_workload::message::Press;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{Timespec, poll};
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, Write};
 use std::time::Duration;
 
 /// Pause between two attempts to connect.
@@ -23,7 +23,6 @@ pub(super) const RETRY: Duration = Duration::from_millis(3);
 const POLL_US: u64 = 20_000;
 /// Longer than any pause or network fault of a run, also on a busy machine.
 const IDLE_MS: u32 = 30_000;
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// Runs a client until the coordinator tells it to exit.
 ///
@@ -66,10 +65,8 @@ struct Host<'a> {
     history: File,
     slot: Slot,
     stage: Stage,
-    socket: Option<TcpStream>,
+    socket: Socket,
     connections: usize,
-    input: Vec<u8>,
-    output: Vec<u8>,
     draw: Draw,
     /// When the socket is next closed without warning. `None` once the coordinator has sent a command.
     cut_at_us: Option<u64>,
@@ -90,10 +87,8 @@ impl<'a> Host<'a> {
             history: File::create(&options.history)?,
             slot: Slot::open(&options.flow, options.number)?,
             stage: Stage::Working,
-            socket: None,
+            socket: Socket::default(),
             connections: 0,
-            input: vec![0; BUFFER_BYTES],
-            output: Vec::new(),
             cut_at_us: Some(now_us() + draw.range(200_000, 8_000_000)),
             draw,
         })
@@ -109,26 +104,22 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Calls `work` on the client, with the history's clock set to `now_us`.
-    fn with<T>(&mut self, now_us: u64, work: impl FnOnce(&mut Person, &mut Around<'_>) -> T) -> T {
-        let Host { person, books, press, wrong, .. } = self;
-        books.set_now(now_us);
+    /// Calls `work` on the client's socket.
+    fn with<T>(&mut self, work: impl FnOnce(&mut Socket, &mut Person, &mut Around<'_>) -> T) -> T {
+        let Host { socket, person, books, press, wrong, .. } = self;
         let book = person.book;
-        work(person, &mut Around { now_us, books, book, press, wrong })
+        work(socket, person, &mut Around { now_us: now_us(), books, book, press, wrong })
     }
 
     /// Waits for input or a timer, and lets the client read, act and write.
     fn step(&mut self) -> io::Result<()> {
         self.wait();
         self.connect();
-        let result = self.read().and_then(|now_us| self.with(now_us, Person::act));
+        let result = self.with(Socket::read_and_act);
         // An action must be in the history file before its bytes reach the socket.
         self.save()?;
-        let is_over = self.write().is_err() || result.is_err() || self.output.is_empty() && self.person.wants_close();
-        if is_over || self.is_cut_due() {
-            self.socket = None;
-            self.output.clear();
-            self.with(now_us(), Person::lost);
+        if !self.socket.write(&mut self.person) || result.is_err() || self.is_cut_due() {
+            self.with(Socket::close);
         }
         let (done, open) = match &self.person.role {
             Role::Manage(manager) => (0, manager.in_doubt() as u64),
@@ -141,63 +132,22 @@ impl<'a> Host<'a> {
     fn wait(&self) {
         let now_us = now_us();
         let wait_us = self.person.next_at(now_us).map_or(POLL_US, |at| at.saturating_sub(now_us).min(POLL_US));
-        let Some(socket) = &self.socket else { return orders::wait(Duration::from_micros(wait_us)) };
-        let mut events = PollFlags::empty();
-        events.set(PollFlags::IN, self.person.asleep_until <= now_us);
-        events.set(PollFlags::OUT, !self.output.is_empty() || self.person.has_output());
+        let Some(socket) = self.socket.interest(&self.person, now_us) else {
+            return orders::wait(Duration::from_micros(wait_us));
+        };
         // An interrupted wait only makes the next step earlier.
-        let _ = poll(&mut [PollFd::new(socket, events)], Some(&Timespec { tv_sec: 0, tv_nsec: wait_us as i64 * 1000 }));
+        let _ = poll(&mut [socket], Some(&Timespec { tv_sec: 0, tv_nsec: wait_us as i64 * 1000 }));
     }
 
     fn connect(&mut self) {
         if self.person.stage == client::Stage::Gone || self.person.connects_at.is_none_or(|at| at > now_us()) {
             return;
         }
-        let configure = |socket: TcpStream| socket.set_nodelay(true).and(socket.set_nonblocking(true)).map(|()| socket);
-        self.socket = TcpStream::connect(self.options.to).and_then(configure).ok();
         self.person.connects_at = Some(now_us() + RETRY.as_micros() as u64);
-        if self.socket.is_some() {
+        if self.socket.connect(self.options.to) {
             self.connections += 1;
             self.person.connect(now_us(), self.connections);
         }
-    }
-
-    /// Passes all available input to the client. Returns a time at which no input was left, which is what a tick in the
-    /// history means.
-    fn read(&mut self) -> Result<u64, String> {
-        loop {
-            let before_us = now_us();
-            let Some(socket) = self.socket.as_mut().filter(|_| self.person.asleep_until <= before_us) else {
-                return Ok(before_us);
-            };
-            match socket.read(&mut self.input) {
-                Ok(0) => return Err("the broker has closed the socket".into()),
-                Ok(length) => {
-                    let input = std::mem::take(&mut self.input);
-                    let result = self.with(now_us(), |person, around| person.receive(&input[..length], around));
-                    self.input = input;
-                    result?;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(before_us),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.to_string()),
-            }
-        }
-    }
-
-    fn write(&mut self) -> io::Result<()> {
-        let Some(socket) = &mut self.socket else { return Ok(()) };
-        if self.output.is_empty() {
-            self.person.take_output(&mut self.output, BUFFER_BYTES);
-        }
-        if !self.output.is_empty() {
-            match socket.write(&self.output) {
-                Ok(length) => drop(self.output.drain(..length)),
-                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether to drop the connection now. A client with nothing in flight is spared, or it might never make

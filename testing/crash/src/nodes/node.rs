@@ -1,8 +1,8 @@
 //! A broker over all its restarts. Its ports change each time, so other brokers reach it through a proxy.
 
-use crate::broker::{binary, pause};
+use crate::Broker;
+use crate::broker::{binary, pause, serve_with};
 use crate::proxy::Proxy;
-use crate::{Broker, serve};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,10 @@ pub struct Node {
     pub environment: Vec<(&'static str, String)>,
     /// Carries the connections that other brokers make to this one.
     pub proxy: Proxy,
+    /// Replaces the binary under test.
+    pub(crate) binary: Option<PathBuf>,
+    /// The name and password for [`Node::cli`] and [`Node::get`].
+    pub(crate) login: Option<(&'static str, &'static str)>,
     broker: Option<Broker>,
     /// Where clients connect while the broker runs.
     pub(super) clients: Arc<Mutex<Option<SocketAddr>>>,
@@ -36,8 +40,8 @@ impl Node {
         let dir = parent.join(name);
         std::fs::create_dir_all(&dir).expect("the directory is writable");
         let proxy = Proxy::unconnected(1).expect("a port is free");
-        let node =
-            Node { dir, flags: Vec::new(), environment: Vec::new(), proxy, broker: None, clients: Arc::default() };
+        let (flags, environment, binary, login, broker, clients) = Default::default();
+        let node = Node { dir, flags, environment, proxy, binary, login, broker, clients };
         node.with(&["--node", name, "--set", "data.segment_bytes=4MiB"])
     }
 
@@ -72,7 +76,8 @@ impl Node {
 
     /// Starts the broker, which other brokers cannot dial until [`Node::heal`].
     pub fn start_isolated(&mut self) {
-        let mut command = serve(&self.dir, &self.flags.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut command =
+            serve_with(&self.program(), &self.dir, &self.flags.iter().map(String::as_str).collect::<Vec<_>>());
         command.envs(self.environment.clone());
         let broker = Broker::from_command(&self.dir, command).unwrap_or_else(|ended| panic!("no start: {}", ended.log));
         *self.clients.lock().expect("no panic under this lock") = Some(broker.amqp());
@@ -112,6 +117,10 @@ impl Node {
         self.isolate();
     }
 
+    fn program(&self) -> PathBuf {
+        std::path::absolute(self.binary.clone().unwrap_or_else(binary)).expect("a path")
+    }
+
     /// Returns the running process.
     pub fn broker(&self) -> &Broker {
         self.broker.as_ref().expect("the node is running")
@@ -124,11 +133,13 @@ impl Node {
 
     /// Runs a command against this node, in its directory. Spaces separate the arguments.
     pub fn try_cli(&self, line: &str) -> Output {
-        let mut command = Command::new(std::path::absolute(binary()).expect("a path"));
+        let mut command = Command::new(self.program());
         command.args(line.split_whitespace()).current_dir(&self.dir).env_clear().envs(self.environment.clone());
         if let Some(broker) = &self.broker {
             command.env("PACKHORSE_URL", broker.http().to_string()).env("PACKHORSE_AMQP", broker.amqp().to_string());
         }
+        command
+            .envs(self.login.iter().flat_map(|login| [("PACKHORSE_USER", login.0), ("PACKHORSE_PASSWORD", login.1)]));
         command.output().expect("the binary can be run")
     }
 
@@ -146,7 +157,14 @@ impl Node {
 
     /// Returns a resource below `/api/v1/`.
     pub fn get(&self, resource: &str) -> Value {
-        self.broker().get(&format!("/api/v1/{resource}")).1
+        self.get_as(self.login, resource).1
+    }
+
+    /// Returns the status and the body that a user gets for a resource.
+    pub(crate) fn get_as(&self, login: Option<(&str, &str)>, resource: &str) -> (u16, Value) {
+        let login = login.map(|(name, password)| format!("{name}:{password}@")).unwrap_or_default();
+        let (to, path) = (format!("{login}{}", self.broker().http()), format!("/api/v1/{resource}"));
+        crate::http::request(to, "GET", &path, "").unwrap_or_else(|e| panic!("{e}\n{}", self.broker().log_tail()))
     }
 
     /// Returns a counter of a queue, or 0 if the queue does not exist.

@@ -1,5 +1,6 @@
 //! Bridges and clusters of real broker processes.
 
+mod balanced;
 mod bridges;
 mod cluster;
 mod secured;

@@ -1,0 +1,9 @@
+//! A cluster of real processes behind a load balancer, with the clients of the simulator's cluster worlds.
+
+mod campaign;
+mod clients;
+mod cluster;
+mod upgrade;
+
+pub use campaign::{Plan, run};
+pub use upgrade::upgrade;

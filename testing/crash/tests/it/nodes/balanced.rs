@@ -1,0 +1,24 @@
+//! Small versions of `cargo xtask crash --balanced`.
+
+use packhorse_crash::Random;
+use packhorse_crash::balanced::{Plan, run};
+use packhorse_postgres::Postgres;
+use std::time::Duration;
+
+fn campaign(database: Option<&Postgres>) {
+    let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
+    // The simulator checks the real limit, in virtual time.
+    let figures = run(dir.path(), Plan { kills: 2, database, wait_limit: Duration::from_secs(90), seed });
+    assert!(figures.is_clean() && figures.of("topic messages") > 0, "{figures}");
+}
+
+#[test]
+fn clients_use_any_node_of_a_journal_cluster_through_faults() {
+    campaign(None);
+}
+
+#[test]
+fn clients_use_any_node_of_a_postgres_cluster_through_faults() {
+    let Some(server) = Postgres::start() else { return };
+    campaign(Some(&server));
+}
