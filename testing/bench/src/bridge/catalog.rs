@@ -12,6 +12,8 @@ use tempfile::TempDir;
 const CHANGES: u64 = 10;
 /// The sizes differ by this factor.
 const GROWTH: u64 = 5;
+/// A multiple of the 10 s between two surveys of all queues, which are most of the cost.
+const IDLE_SECONDS: u64 = 20;
 
 struct Node {
     broker: Running,
@@ -67,9 +69,9 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     reconnect(options, &nodes)?;
 
     let before = Snapshot::take()?;
-    pause(Duration::from_secs(options.seconds));
+    pause(Duration::from_secs(IDLE_SECONDS));
     let after = Snapshot::take()?;
-    let percent = nodes.each_ref().map(|node| after.cpu_us(&before, node.broker.pid) / 1e4 / options.seconds as f64);
+    let percent = nodes.each_ref().map(|node| after.cpu_us(&before, node.broker.pid) / 1e4 / IDLE_SECONDS as f64);
     report(&format!("{count} definitions: idle CPU of a node, % of a core"), percent);
     print_target("idle CPU below 1 % of a core on every node", percent.iter().all(|percent| *percent < 1.0));
     Ok(())
