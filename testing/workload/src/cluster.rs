@@ -76,12 +76,12 @@ impl Rule {
     pub fn visitors(self, draw: &mut Draw) -> Vec<Role> {
         let base = self.routine();
         let (producer, consumer) = (Routine { backlog: 1, ..base }, Routine { credit: 3, step_us: 120_000, ..base });
-        let rival = Routine { client_id: Some("rival"), backlog: 2, step_us: 300_000, ..base };
+        let rival = Routine { client_id: Some("rival"), backlog: 50, step_us: 500_000, ..base };
         let routines = match self {
             Rule::Exclusive | Rule::Homed | Rule::Grouped => vec![Routine { backlog: 10, ..base }, consumer, consumer],
             Rule::Busy => vec![producer, Routine { backlog: 4, credit: 1, stay_us: 2 * WAIT_LIMIT_US, ..consumer }],
             Rule::Brief => vec![producer, Routine { credit: 1, takes_one: true, ..base }],
-            Rule::ClientId => vec![rival, rival, Routine { credit: 10, ..consumer }],
+            Rule::ClientId => vec![rival, rival, Routine { credit: 100, step_us: 60_000, ..base }],
         };
         routines.into_iter().map(|routine| visitor(routine, draw)).collect()
     }

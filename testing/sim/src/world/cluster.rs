@@ -83,9 +83,10 @@ impl Director {
         }
         if let Some(stage) = director.advance(world) {
             world.note(|_| format!("the cluster enters the stage {stage:?}"));
-            world.books.cluster.is_sending = matches!(stage, Stage::Faults | Stage::Calm(_));
             (director.stage, director.since_us) = (stage, world.now_us);
         }
+        world.books.cluster.is_sending =
+            matches!(director.stage, Stage::Faults | Stage::Calm(_)) || director.partition.is_some();
         world.director = Some(director);
         true
     }
@@ -169,7 +170,11 @@ impl Director {
         }
         if self.partition.is_none() && draw.chance(6) {
             // Some partitions outlast the timeouts of requests between nodes.
-            let us = if draw.chance(5) { draw.range(5_000_000, 12_000_000) } else { draw.range(100_000, 1_500_000) };
+            let us = if draw.chance(if self.rule == Rule::ClientId { 20 } else { 3 }) {
+                draw.range(5_000_000, 12_000_000)
+            } else {
+                draw.range(100_000, 1_500_000)
+            };
             let links = if draw.chance(65) { count - 1 } else { 1 };
             self.separate(world, links, us);
         }
