@@ -1,7 +1,7 @@
 //! What a service of the cluster can ask for: calls to other nodes, changes of the catalog, timers and alarms.
 
 use super::Context;
-use crate::catalog::Change;
+use crate::catalog::{Change, time_ms};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Call, Caller, ClusterMail, Due, Kind, MAX_CALL_BYTES, REGISTRY, Service};
 use packhorse_model::BrokerId;
@@ -40,6 +40,14 @@ impl Context {
     pub(crate) fn define(&mut self, kind: Kind, name: &str, value: Option<Vec<u8>>, change: Change) {
         assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
         let wall_ms = self.wall_ms();
+        // The cluster may require a login, so the guests of a node that has not caught up must displace nothing.
+        let is_unverified = self.access.is_open()
+            && self.network.cluster.is_some()
+            && !self.network.shares_database
+            && !self.members.is_complete
+            && kind.service() == Service::Definitions
+            && self.catalog.get(kind, name).is_none_or(|old| time_ms(old) == 0);
+        let change = if is_unverified && change == Change::Explicit { Change::Implicit } else { change };
         let definition = self.catalog.draft(wall_ms, kind, name, value.map(Into::into), change);
         self.catalog.merge(&mut self.storage, wall_ms, definition, None);
     }

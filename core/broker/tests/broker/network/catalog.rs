@@ -276,3 +276,16 @@ fn a_reconnect_carries_only_what_has_changed_and_old_tombstones_are_dropped() {
         },
     );
 }
+
+#[test]
+fn the_guest_of_a_node_that_has_not_joined_cannot_replace_a_subscription() {
+    meshes(3, |mesh| {
+        mesh.isolated.push(C);
+        join(mesh);
+        GLOBAL.take_at(mesh, A, "x");
+        mesh[A].fill(TOPIC, [0]);
+        Sub { selector: URGENT, ..GLOBAL }.take_at(mesh, C, "guest");
+        heal(mesh);
+        assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
+    });
+}
