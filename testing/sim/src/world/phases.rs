@@ -33,6 +33,18 @@ pub(crate) enum Phase {
     Done,
 }
 
+/// Takes the nodes out of their cluster, or back in. The survey must see each node's own messages, and in a cluster a
+/// browser or an exclusive consumer would wait for the other nodes.
+fn set_standalone(world: &mut World, is_standalone: bool) {
+    for host in 0..world.hosts.len() {
+        let mut network = Box::new(world.hosts[host].setup.node.network.clone());
+        if network.cluster.is_some() {
+            network.cluster.take_if(|_| is_standalone);
+            world.ask(host, 0, Command::Network(NetworkCommand::Configure(network)));
+        }
+    }
+}
+
 impl World {
     pub(super) fn enter(&mut self, phase: Phase) {
         self.phase = phase;
@@ -84,6 +96,7 @@ impl World {
             Phase::Leaving if !self.may_expire() && self.comes_to_rest() => {
                 self.count(true);
                 self.books.put(self.book, &Event::Survey { start: true });
+                set_standalone(self, true);
                 self.add_final_consumers(Use::Survey);
                 self.enter(Phase::Survey);
             }
@@ -91,6 +104,7 @@ impl World {
                 self.books.put(self.book, &Event::Survey { start: false });
                 self.count(true);
                 self.partitions.isolated = false;
+                set_standalone(self, false);
                 self.add_final_consumers(Use::Consume);
                 self.resume_subscriptions();
                 Director::add_final_visitor(self);
