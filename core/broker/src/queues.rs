@@ -372,6 +372,11 @@ impl QueueSet {
         }
     }
 
+    /// Reserves the connection id of a destination on another node, unless another user has that id here.
+    pub(crate) fn reserve_alias(&mut self, alias: &str, user: Option<&std::sync::Arc<str>>) {
+        _ = self.reserved_ids.reserve(alias, user);
+    }
+
     /// Deletes a queue, and logs `why` if it has messages.
     pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
         self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);

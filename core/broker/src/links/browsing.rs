@@ -116,8 +116,8 @@ impl Browsing<'_, '_> {
     }
 
     /// Handles an answer for a link of [`CURSORS`].
-    pub(crate) fn on_answer(self, link: LinkRef, answer: Answer) {
-        self.0.links.cursors.on_answer(self.0.cx, self.0.queues, link, answer);
+    pub(crate) fn on_queue_answer(self, link: LinkRef, answer: Answer) {
+        self.0.links.cursors.on_queue_answer(self.0.cx, self.0.queues, link, answer);
     }
 
     pub(crate) fn on_event(self, event: ServiceEvent) {

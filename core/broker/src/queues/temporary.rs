@@ -1,6 +1,5 @@
 //! Keeps one user from creating temporary destinations under the names of another.
 
-use super::QueueSet;
 use crate::error::{Error, ErrorKind};
 use packhorse_model::{DuplicateId, SortedMap};
 use std::collections::VecDeque;
@@ -42,13 +41,6 @@ impl ReservedIds {
             _ => {}
         }
         Ok(())
-    }
-}
-
-impl QueueSet {
-    /// Reserves the connection id of a destination on another node, unless another user has that id here.
-    pub(crate) fn reserve_alias(&mut self, alias: &str, user: Option<&Arc<str>>) {
-        _ = self.reserved_ids.reserve(alias, user);
     }
 }
 

@@ -152,7 +152,7 @@ impl Owners {
                 if let Some(frontend) = connections.by_link(link) {
                     frontend.on_event(&mut broker, Event::Link(link, answer));
                 } else if link.connection == CURSORS {
-                    Browsing(&mut broker).on_answer(link, answer);
+                    Browsing(&mut broker).on_queue_answer(link, answer);
                 } else {
                     connections.store_outbox.on_event(&mut broker, Event::Link(link, answer));
                 }

@@ -167,7 +167,7 @@ impl Cursors {
         true
     }
 
-    pub(super) fn on_answer(&mut self, cx: &mut Context, queues: &mut QueueSet, link: LinkRef, answer: Answer) {
+    pub(super) fn on_queue_answer(&mut self, cx: &mut Context, queues: &mut QueueSet, link: LinkRef, answer: Answer) {
         match (answer, self.open.get_mut(&link)) {
             (Answer::Deliver(deliver), Some(cursor)) => cursor.append(cx, queues, deliver),
             (Answer::Drained { limit }, Some(cursor)) => {
