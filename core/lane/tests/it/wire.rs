@@ -9,6 +9,7 @@ use packhorse_model::{QueueId, QueueName, Reason};
 const VERSION_1: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-1");
 /// A stamped `Ready` and the frames that version 4 added.
 const VERSION_4: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-4");
+const VERSION_5: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-5");
 const BROKER: BrokerId = BrokerId([7; 16]);
 
 fn name() -> QueueName {
@@ -121,6 +122,31 @@ fn version_4_is_written_and_read_unchanged() {
 }
 
 #[test]
+fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
+    use packhorse_lane::wire::{ClusterFrame, Definition, Envelope, Neighbor};
+    let (from, to) = (BrokerId([1; 16]), BrokerId([2; 16]));
+    let envelope = Envelope { from, to, incarnation: 3, number: 4, service: 5, payload: "p".into() };
+    let values = vec![(from, Some(vec![0; 3].into())), (to, None)];
+    let definitions = vec![Definition { kind: 4, name: "q".into(), version: 1 << 19, values }];
+    let frames = [
+        ClusterFrame::Neighbors(vec![Neighbor { broker: from, incarnation: 2, connection: 3 }]),
+        ClusterFrame::Call(envelope.clone()),
+        ClusterFrame::Response(envelope),
+        ClusterFrame::Subscribe { after: 6 },
+        ClusterFrame::Page { definitions, through: 7, is_last: true },
+        ClusterFrame::Stored,
+        ClusterFrame::Relay,
+        ClusterFrame::Relayed,
+    ];
+    let (mut written, mut stream) = (Vec::new(), VERSION_5);
+    for frame in frames.map(|frame| Frame::Control(Control::Cluster(Box::new(frame)))) {
+        frame.write(&mut written);
+        assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
+    }
+    assert_eq!(written, VERSION_5);
+}
+
+#[test]
 fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
     assert!(matches!(Frame::read(&mut &[0, 0, 0, 3, 2, 9, 9][..]), Ok(Some((Frame::Ready, _)))));
     assert_eq!(Frame::read(&mut &[0, 0, 0, 3, 2][..]), Ok(None));
@@ -129,7 +155,7 @@ fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
 
 #[test]
 fn no_truncation_or_changed_byte_panics() {
-    let stream = [VERSION_1, VERSION_4].concat();
+    let stream = [VERSION_1, VERSION_4, VERSION_5].concat();
     for at in 0..stream.len() {
         fuzz(&stream[..at]);
         for value in [0, 1, 2, 4, 0x80, 0xff] {
