@@ -401,16 +401,18 @@ fn the_document_describes_what_is_served() {
             let mut described = properties(&document, schema);
             // Only a node that shares its database can have these fields.
             if path.contains("/transactions") {
-                described.retain(|field| !["node", "unavailable_nodes", "other_nodes_error"].contains(&&**field));
+                described.retain(|field| !["unavailable_nodes", "other_nodes_error"].contains(&&**field));
             }
             if !described.is_empty() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
+                // A cluster adds these fields.
+                described.retain(|field| given.contains(field) || !["node", "cluster"].contains(&&**field));
                 assert_eq!(given, described, "{method} {path}");
             }
             asked += 1;
         }
     }
-    assert_eq!(asked, 30, "operations");
+    assert_eq!(asked, 33, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
     assert_eq!(given, properties(&document, &document["components"]["schemas"]["Problem"]));

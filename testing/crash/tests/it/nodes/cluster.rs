@@ -48,8 +48,8 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
 #[test]
 fn a_drained_node_can_be_removed() {
     let (_dir, mut a, b) = cluster();
-    b.cli("queue create small --max-messages 5");
     let [sent, small] = [("q", 500), ("small", 8)].map(|(queue, count)| a.fill(queue, count));
+    b.cli("queue update small --max-messages 5");
     assert_eq!(a.try_cli("cluster drain --timeout 100ms").status.code(), Some(1));
     assert_eq!(judge_unordered([&small], b.take("small", 8)), NONE);
     assert!(a.cli("cluster drain --timeout 90s").contains("is drained and holds 0 messages"));

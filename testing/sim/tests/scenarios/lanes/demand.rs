@@ -57,13 +57,14 @@ fn fs_14_a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
             script.send(sender, got.len() as u64);
             consumed[stay % 2] += got.len();
         }
+        assert_eq!(traffic(script.at(B)).sent_total, 0, "no message returns while the consumer alternates");
         script.wait(2 * SECOND);
         let (sent, returned) = (traffic(script.at(A)).sent_total, traffic(script.at(B)).sent_total);
         println!("consumed at A and B: {consumed:?}; {sent} transfers to B, {returned} back");
         assert!(consumed.iter().all(|count| *count >= STAYS / 2 * PER_STAY * 95 / 100), "{consumed:?}");
         let (at_a, at_b) = (counts(script.at(A), Q).0, counts(script.at(B), Q).0);
-        assert_eq!(at_a + at_b, BACKLOG as u64);
-        assert_eq!((sent, returned), (consumed[B] as u64 + at_b, 0), "no message is transferred twice");
+        assert_eq!((at_a, at_b), (BACKLOG as u64, 0), "what the last stay has left resumes its position");
+        assert_eq!((sent, returned), ((consumed[B] + PER_STAY) as u64, PER_STAY as u64), "nothing else moves twice");
 
         let turns = script.turns();
         script.wait(10 * SECOND);

@@ -154,8 +154,9 @@ fn fs_70_producers_are_blocked_only_by_their_own_broker() {
 #[test]
 fn fs_17_a_full_target_leaves_the_rest_ready_at_the_source() {
     run_on_demand(17, |script| {
-        limit(script.at(B), Q, max_messages(10));
+        // In a cluster the limit applies to A too, so the backlog comes first.
         fill(script.at(A), Q, 100);
+        limit(script.at(B), Q, max_messages(10));
         let (_, receiver) = consumer(script.at(B), Q, 100);
         let first = script.receive(receiver, 0, 3);
         crate::decide(script, receiver, &first[..3], Verdict::Accept);

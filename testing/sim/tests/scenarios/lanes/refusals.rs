@@ -12,10 +12,10 @@ fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape
 #[test]
 fn fs_01_a_busy_target_gets_every_message_in_order_without_a_reconnect() {
     run_on_demand(1, |script| {
-        // B sizes its credit by the small messages, so the big ones find the queue full.
-        limit(script.at(B), Q, QueueLimits { max_bytes: Some(15_000), ..QueueLimits::default() });
         let sender = producer(script.at(A), Q);
         send_all(script, sender, mixed(300, |n| n % 5 == 4));
+        // B sizes its credit by the small messages, so the big ones find the queue full.
+        limit(script.at(B), Q, QueueLimits { max_bytes: Some(15_000), ..QueueLimits::default() });
         let began_us = script.now_us();
         assert_fresh(&consume(script.at(B), Q, 300, 10), 0..300);
         assert!(script.now_us() - began_us < 10 * SECOND);
