@@ -312,7 +312,7 @@ impl<'a> Broker<'a> {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
             LinksMail::ClientIds(client_id, mail) => self.links.client_ids.on_mail(self.cx, client_id, mail),
-            LinksMail::NodeSilent(node) => self.links.client_ids.on_node_silent(node),
+            LinksMail::NodeStopped(node) => self.links.client_ids.on_node_stopped(node),
             LinksMail::Xa(mail) => ClusterXa::of(self).on_mail(*mail),
             LinksMail::ClientId { connection, event } => deliver(self, connection, Event::ClientId(event)),
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),

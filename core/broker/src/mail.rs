@@ -239,8 +239,8 @@ pub(crate) enum LinksMail {
     ClientIds(Arc<str>, ClientIdMail),
     /// To the registry.
     Xa(Box<XaMail>),
-    /// On the registry: the connection to this node has timed out, so the node may still be running.
-    NodeSilent(packhorse_model::BrokerId),
+    /// On the registry: this node has said that it is stopping, so it has closed its clients' connections.
+    NodeStopped(packhorse_model::BrokerId),
     ClientId {
         connection: ConnectionId,
         event: ClientIdEvent,

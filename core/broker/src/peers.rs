@@ -41,6 +41,8 @@ use std::sync::Arc;
 /// How long the lanes of a session get to close, and how long during a shutdown.
 const ENDING_MS: u64 = 5_000;
 const SHUTDOWN_ENDING_MS: u64 = 1_500;
+/// The reason by which other nodes recognize a graceful shutdown.
+const STOPPING: &str = "the broker is stopping";
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -214,8 +216,7 @@ impl Peers {
     }
 
     fn ending_reason(&self) -> Stall {
-        let text =
-            if self.stopping { "the broker is stopping" } else { "an operator stopped or changed the connection" };
+        let text = if self.stopping { STOPPING } else { "an operator stopped or changed the connection" };
         Stall::new("closing", text)
     }
 
@@ -244,8 +245,8 @@ impl Peers {
         let connection = self.connections.remove(&session);
         self.note_refusal(cx, connection.as_ref().is_some_and(|it| it.opened.member.is_some()), &why);
         if let Some(node) = connection.as_ref().and_then(|connection| connection.opened.member) {
-            if why.text.starts_with(Stall::SILENCE) {
-                cx.outbox.post(Body::Links(LinksMail::NodeSilent(node)));
+            if why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING) {
+                cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
             }
             self.report_connecting(cx);
             cx.outbox.post(ClusterMail::Down(session).into());

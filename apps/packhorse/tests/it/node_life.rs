@@ -1,6 +1,8 @@
 //! Users, readiness and removal in a cluster of journal nodes.
 
 use crate::common::{Broker, get, packhorse, refused};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -109,4 +111,23 @@ fn neither_a_copy_nor_a_removed_node_serves_clients() {
     let b = start(dir, "b", Some(&a), &[]);
     assert!(refused(b.command(&["send", "q", "y"])).1.contains("was removed"));
     assert_eq!((&*readiness(&b), &*a.done(&["receive", "q", "--count", "1"])), ("node-removed", "x\n"));
+}
+
+#[test]
+fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
+    let (dir, stomp) = (tempfile::tempdir().unwrap(), ["--stomp", "127.0.0.1:0"]);
+    let a = joined(dir.path(), "a", None, &stomp);
+    let b = joined(dir.path(), "b", Some(&a), &stomp);
+    let connect = |node: &Broker| {
+        let mut socket = TcpStream::connect(node.facts["stomp"][0].as_str().unwrap()).unwrap();
+        socket.write_all(b"CONNECT\naccept-version:1.2\nclient-id:app\n\n\0").unwrap();
+        let mut command = String::new();
+        BufReader::new(&socket).read_line(&mut command).unwrap();
+        (socket, command)
+    };
+    let (_holder, command) = connect(&a);
+    assert_eq!([command, connect(&b).1], ["CONNECTED\n", "ERROR\n"]);
+    a.signal(rustix::process::Signal::TERM);
+    assert_eq!(a.wait(), Some(0));
+    assert_eq!(connect(&b).1, "CONNECTED\n");
 }

@@ -177,8 +177,6 @@ pub struct Stall {
 impl Stall {
     /// How the text begins when the peer has given the reason.
     pub(crate) const BY_PEER: &str = "closed by the peer: ";
-    /// How the text begins when a connection has timed out.
-    pub(crate) const SILENCE: &str = "the peer has been silent";
 
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the network.
     pub(crate) const REFUSALS: [&str; 9] = [

@@ -54,8 +54,8 @@ impl ClientIds {
         self.arbiter.begin(cx, id, rivals);
     }
 
-    pub(super) fn on_node_silent(&mut self, node: BrokerId) {
-        self.arbiter.nodes.note_silence(node);
+    pub(super) fn on_node_stopped(&mut self, node: BrokerId) {
+        self.arbiter.nodes.note_stop(node);
     }
 }
 

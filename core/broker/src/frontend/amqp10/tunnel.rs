@@ -136,7 +136,7 @@ impl Tunnel {
     pub(super) fn end_turn(&mut self, engine: &mut Connection, broker: &Broker<'_>) -> Result<u64, Stall> {
         let now_ms = broker.env().mono_ms;
         if now_ms >= self.heard_ms + SILENCE_MS {
-            return Err(lost(format!("{} for {} s", Stall::SILENCE, SILENCE_MS / 1000)));
+            return Err(lost(format!("the peer has been silent for {} s", SILENCE_MS / 1000)));
         }
         let held_bytes = self.unsent_bytes + self.unsent.len() * OVERHEAD_BYTES;
         if held_bytes / usize::from(broker.env().config.shards) > MAX_UNSENT_BYTES_PER_SHARD {

@@ -20,8 +20,8 @@ struct Node {
     /// The monotonic time of the latest change of `path`, or of this node's return from a minority.
     since_ms: u64,
     was_reached: bool,
-    /// Its connection timed out. The end of its process would have closed that.
-    is_silent: bool,
+    /// It has announced its shutdown. A connection that merely ends can also mean a partition.
+    has_stopped: bool,
     ids: SortedSet<String>,
     /// The incarnation and call number of its latest reset.
     reset: (u64, u64),
@@ -43,7 +43,7 @@ impl Nodes {
             let node = self.nodes.entry(*id).or_insert_with(|| Node { since_ms: now_ms, ..Node::default() });
             if node.path != member.path {
                 (node.path, node.since_ms, node.was_reached) = (member.path, now_ms, true);
-                node.is_silent &= member.path.is_none_or(|path| path.relay.is_some());
+                node.has_stopped &= member.path.is_none_or(|path| path.relay.is_some());
                 connected.extend(member.path.map(|_| *id));
             }
         }
@@ -84,19 +84,25 @@ impl Nodes {
 
     /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes alone.
     pub(super) fn has_quorum(&self, now_ms: u64) -> bool {
-        self.margin() >= 0 && self.nodes.values().all(|node| node.was_reached || now_ms >= node.since_ms + CONTACT_MS)
+        self.prevails() && self.nodes.values().all(|node| node.was_reached || now_ms >= node.since_ms + CONTACT_MS)
+    }
+
+    /// Returns whether the unreachable nodes cannot grant ids. A stopped node that starts again is a half at most, and
+    /// has seen no node stop.
+    fn prevails(&self) -> bool {
+        let margin = self.margin();
+        margin > 0 || margin == 0 && self.nodes.values().all(|node| node.path.is_some() || node.has_stopped)
     }
 
     /// Returns whether an unreachable node may still have a holder of the id.
     pub(super) fn is_reserved(&self, id: &str, now_ms: u64) -> bool {
-        let margin = self.margin();
         let mut lost = self.nodes.values().filter(|node| node.path.is_none() && node.ids.contains(id));
         // Neither half of a cluster closes its holders.
-        lost.any(|node| now_ms < node.since_ms + LEASE_MS || margin < 0 || margin == 0 && node.is_silent)
+        lost.any(|node| now_ms < node.since_ms + LEASE_MS || !self.prevails())
     }
 
-    pub(super) fn note_silence(&mut self, node: BrokerId) {
-        self.nodes.entry(node).and_modify(|node| node.is_silent = true);
+    pub(super) fn note_stop(&mut self, node: BrokerId) {
+        self.nodes.entry(node).and_modify(|node| node.has_stopped = true);
     }
 
     /// Returns whether a request took an old path, and was overtaken by a reset.

@@ -89,20 +89,18 @@ fn only_the_same_user_closes_an_old_holder() {
 
 #[test]
 fn after_a_kill_only_the_chosen_ids_of_that_node_wait_for_the_lease() {
-    for nodes in [2, 3] {
-        clusters(nodes, |mesh| {
-            let [bystander, ..] =
-                [(B, "other"), (A, "app"), (A, GENERATED)].map(|(node, id)| expect(mesh, node, id, 0, OPENED));
-            mesh.isolated.push(A);
-            mesh.crash(A);
-            expect(mesh, B, GENERATED, 0, OPENED);
-            expect(mesh, B, "new", 0, OPENED);
-            let moved = expect(mesh, B, "app", 4_000, "");
-            assert_eq!(after(mesh, 1_100, moved), OPENED);
-            heal(mesh);
-            assert_eq!([moved, bystander].map(|connection| after(mesh, 0, connection)), ["", ""]);
-        });
-    }
+    clusters(3, |mesh| {
+        let [bystander, ..] =
+            [(B, "other"), (A, "app"), (A, GENERATED)].map(|(node, id)| expect(mesh, node, id, 0, OPENED));
+        mesh.isolated.push(A);
+        mesh.crash(A);
+        expect(mesh, B, GENERATED, 0, OPENED);
+        expect(mesh, B, "new", 0, OPENED);
+        let moved = expect(mesh, B, "app", 4_000, "");
+        assert_eq!(after(mesh, 1_100, moved), OPENED);
+        heal(mesh);
+        assert_eq!([moved, bystander].map(|connection| after(mesh, 0, connection)), ["", ""]);
+    });
 }
 
 #[test]
@@ -123,17 +121,24 @@ fn a_minority_closes_its_holder_before_the_majority_grants_the_id() {
 }
 
 #[test]
-fn the_ids_of_a_silent_half_stay_reserved_and_a_double_grant_ends_with_the_partition() {
-    clusters(2, |mesh| {
-        let holder = expect(mesh, A, "app", 0, OPENED);
-        (mesh.muted, mesh.isolated) = (vec![A, B], vec![A]);
-        expect(mesh, B, GENERATED, 0, OPENED);
-        mesh.pass(20_000);
-        expect(mesh, B, "app", 13_000, RETRY);
-        assert!(mesh[B].alarms().contains(&ALARM));
-        let [older, newer] = [B, A].map(|node| expect(mesh, node, "new", 100, OPENED));
-        [A, B].into_iter().for_each(|node| mesh.cut(node));
-        heal(mesh);
-        assert_eq!([holder, older, newer].map(|connection| after(mesh, 0, connection)), ["", EVICTED, ""]);
-    });
+fn neither_half_of_a_cluster_grants_a_chosen_id() {
+    for is_silent in [false, true] {
+        clusters(2, |mesh| {
+            let holder = expect(mesh, A, "app", 0, OPENED);
+            if is_silent {
+                (mesh.muted, mesh.isolated) = (vec![A, B], vec![A]);
+            } else {
+                isolate(mesh, A);
+            }
+            mesh.pass(20_000);
+            for (node, id) in [(B, "app"), (B, "new"), (A, "new")] {
+                expect(mesh, node, id, 13_000, RETRY);
+                assert!(mesh[node].alarms().contains(&ALARM));
+            }
+            let [older, newer] = [B, A].map(|node| expect(mesh, node, GENERATED, 100, OPENED));
+            [A, B].into_iter().for_each(|node| mesh.cut(node));
+            heal(mesh);
+            assert_eq!([holder, older, newer].map(|connection| after(mesh, 0, connection)), ["", EVICTED, ""]);
+        });
+    }
 }
