@@ -47,7 +47,9 @@ impl Peers {
             NetworkCommand::CheckReady => {
                 return self.check_ready(cx).map(|()| cx.outbox.reply(id, Reply::Network(NetworkReply::Done)));
             }
-            NetworkCommand::RemoveNode(name) => return self.removal.request(cx, id, &name),
+            NetworkCommand::RemoveNode(name) => {
+                return self.removal.request(cx, id, &name, self.facts.has(super::facts::FORGOTTEN));
+            }
             NetworkCommand::AwaitVerification { has_messages } => {
                 self.readiness.waiters.push((id, has_messages));
                 return Ok(());

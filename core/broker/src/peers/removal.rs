@@ -57,7 +57,8 @@ pub(super) fn is_removed_seed(cx: &Context, seed: &HostPort, broker: Option<Brok
 }
 
 impl Removal {
-    pub(super) fn request(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
+    /// `is_forgotten` says that another node has stored the removal of this one.
+    pub(super) fn request(&mut self, cx: &mut Context, id: u64, name: &str, is_forgotten: bool) -> Result<(), Refusal> {
         if cx.network.cluster.is_none() {
             return Err(conflict("not-clustered", "this broker is in no cluster, so it has no node to remove".into()));
         }
@@ -66,7 +67,11 @@ impl Removal {
         let mut nodes = SortedMap::from_iter(others.chain([(own, &cx.config.broker_name)]));
         nodes.retain(|id, node| is_named(*id, node) && !is_marked(cx, REMOVED_NODE, *id));
         let nodes = Vec::from_iter(nodes.keys().copied());
+        let is_unheard = is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
         match nodes[..] {
+            [] if is_unheard && is_named(own, &cx.config.broker_name) => {
+                cx.outbox.reply(id, Reply::Network(NetworkReply::Removal { obstacle: Some(UNHEARD.into()) }));
+            }
             [] if removed_nodes(cx).any(|(id, node)| is_named(id, &node.name)) => {
                 reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
             }
@@ -103,7 +108,7 @@ impl Removal {
         }
         let waiting = |obstacle| Reply::Network(NetworkReply::Removal { obstacle: Some(obstacle) });
         let reply = match Response::decode(payload) {
-            _ if is_marked(cx, REMOVED_NODE, node) => {
+            _ if is_marked(cx, REMOVED_NODE, node) && node != cx.storage.broker_id() => {
                 return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
             }
             Ok(Response::Refused(reason)) => Reply::Refused(conflict("node-needed", reason)),
@@ -123,6 +128,7 @@ fn check_versions(cx: &Context) -> Result<(), Refusal> {
     Err(conflict("node-outdated", detail))
 }
 
+const UNHEARD: &str = "the node is empty, and must keep running until it has told another node of its removal";
 const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
 

@@ -80,6 +80,23 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
 }
 
 #[test]
+fn a_removal_is_complete_only_when_another_node_knows_of_it() {
+    meshes(2, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.ask(B, NetworkCommand::RemoveNode("b".into())).unwrap();
+        mesh.muted = vec![B];
+        mesh.pass(2_000);
+        mesh.isolated = vec![B];
+        mesh.cut(B);
+        mesh.muted.clear();
+        assert!(remove(mesh, B, "b").unwrap().unwrap().contains("must keep running"));
+        mesh.isolated.clear();
+        mesh.pass(15_000);
+        assert_eq!((remove(mesh, B, "b"), mesh.cluster(A).peers.len()), (Ok(None), 0));
+    });
+}
+
+#[test]
 fn a_removal_names_its_obstacle_and_can_be_canceled() {
     meshes(2, |mesh| {
         join(mesh, &[A, B]);
