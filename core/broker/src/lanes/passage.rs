@@ -46,6 +46,8 @@ pub(super) enum Scope {
     All,
     NotBorrowed,
     LentBy(BrokerId),
+    /// Lent by this former home, or since then by this node.
+    Inherited(BrokerId),
     NotLentBy(BrokerId),
     PublishedAt(BrokerId),
 }
@@ -87,6 +89,7 @@ impl Cargo {
                 Scope::PublishedAt(node) => origin.is_some_and(|origin| origin.route.starts_with(&node.0)),
                 Scope::NotBorrowed => lender().is_none_or(|node| node == own),
                 Scope::LentBy(node) => lender() == Some(node),
+                Scope::Inherited(former) => lender().is_some_and(|node| node == former || node == own),
                 Scope::NotLentBy(node) => lender() != Some(node),
             }
     }

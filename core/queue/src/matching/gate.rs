@@ -42,7 +42,7 @@ pub struct Gate {
     pub home: Option<BrokerId>,
     /// Which consumers get messages.
     pub serving: Serving,
-    /// They get only those that this node has lent.
+    /// They get only those that this node or the home has lent.
     pub only_from: Option<BrokerId>,
     /// They get none that these nodes have lent.
     pub returning_to: Vec<BrokerId>,
@@ -100,8 +100,13 @@ impl Gate {
 
     pub(super) fn admits(&self, origin: Option<Origin>) -> bool {
         let lender = origin.and_then(|origin| Origin::lender(&origin.route));
-        (self.only_from.is_none() || self.only_from == lender)
+        (self.only_from.is_none() || self.has_passed_home(lender))
             && lender.is_none_or(|node| !self.returning_to.contains(&node))
+    }
+
+    /// A new home lends what it has inherited, so such an entry can come back under the home's own name.
+    fn has_passed_home(&self, lender: Option<BrokerId>) -> bool {
+        lender.is_some() && self.only_from.is_some() && (lender == self.only_from || lender == self.home)
     }
 
     pub(super) fn may_claim(&self, taker: Owner) -> bool {
@@ -111,7 +116,7 @@ impl Gate {
     /// Returns whether an entry has passed another home, which makes it older than all that have not.
     pub(super) fn precedes(&self, origin: Option<Origin>) -> bool {
         let lender = origin.and_then(|origin| Origin::lender(&origin.route));
-        lender.is_some() && (self.home.is_none() || lender == self.only_from)
+        lender.is_some() && self.home.is_none() || self.has_passed_home(lender)
     }
 }
 

@@ -11,8 +11,8 @@ use packhorse_queue::Borrowed;
 
 /// How long a borrowed message waits for busy consumers here while others may want it.
 const STALE_MS: u64 = 500;
-/// How long a former home's message that no consumer takes keeps newer ones waiting.
-const INHERITED_STALE_MS: u64 = 2_000;
+/// How long a former home's message that no consumer takes or settles keeps newer ones waiting.
+pub(super) const INHERITED_STALE_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Debts(SortedMap<BrokerId, Debt>);

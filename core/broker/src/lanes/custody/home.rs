@@ -1,14 +1,14 @@
 //! The decisions of a queue's home: which node has the exclusive consumer, and when another node becomes the home.
 
 use super::Visit;
-use super::borrowing::Debts;
+use super::borrowing::{Debts, INHERITED_STALE_MS};
 use super::loans::Loans;
 use crate::lanes::pairing::Pairing;
 use crate::lanes::passage::{Flow, Intake, Lending, Scope};
 use crate::mail::Service;
 use packhorse_lane::wire::CustodyReport;
 use packhorse_model::{BrokerId, Sequence};
-use packhorse_queue::{Queue, Serving};
+use packhorse_queue::{Borrowed, Queue, Serving};
 use std::cmp::Reverse;
 
 /// How long an empty queue keeps a home that nothing needs.
@@ -27,8 +27,12 @@ pub(super) struct Home {
     candidates: Vec<BrokerId>,
     /// The next home, and the first sequence number that reaches it as a new message.
     handover: Option<(BrokerId, Sequence)>,
+    /// The former home, until consumers have settled its messages.
+    former: Option<BrokerId>,
     /// Monotonic milliseconds.
     began_ms: u64,
+    /// Since when consumers have had credit that the former home's messages do not use.
+    starved_ms: Option<u64>,
     paused_ms: Option<u64>,
     attempted_ms: Option<u64>,
     release_ms: Option<u64>,
@@ -70,14 +74,39 @@ impl Home {
                     .env
                     .queue()
                     .is_some_and(|queue| queue.exclusive_consumer().is_some_and(|id| queue.credit_of(id) > 0));
-        if let Some(former) = debts.inherited(visit.env, has_credit && self.handover.is_none()) {
+        if let Some(former) = self.inheritance(visit, loans, debts, has_credit && self.handover.is_none()) {
             visit.gate.only_from = Some(former);
-            visit.nodes_mut().for_each(|pairing| pairing.passage.cargo.scope = Scope::LentBy(former));
+            visit.nodes_mut().for_each(|pairing| pairing.passage.cargo.scope = Scope::Inherited(former));
         }
         match self.handover {
             Some((node, below)) => self.hand_over(visit, loans, node, below).then_some(Successor::Node(node)),
             None => self.is_unneeded(visit, loans, own).then_some(Successor::Nobody),
         }
+    }
+
+    /// Returns the former home while its messages go before all others. Those that this node held during the handover
+    /// have earlier positions, so they would overtake an inherited message that a consumer hands back.
+    fn inheritance(
+        &mut self,
+        visit: &mut Visit<'_, '_>,
+        loans: &Loans,
+        debts: &mut Debts,
+        has_credit: bool,
+    ) -> Option<BrokerId> {
+        if let Some(former) = debts.inherited(visit.env, has_credit) {
+            (self.former, self.starved_ms) = (Some(former), None);
+            return self.former;
+        }
+        let (lenders, queue) = ([self.former?, visit.env.broker()], visit.env.queue()?);
+        let is_waiting = lenders.into_iter().any(|lender| Borrowed(queue).first_waiting(lender, false).is_some());
+        let is_held = loans.open().next().is_some() || has_unsettled(queue);
+        self.starved_ms = has_credit.then(|| self.starved_ms.unwrap_or(visit.env.now_ms()));
+        if !(is_waiting || is_held) || self.starved_ms.is_some_and(|ms| visit.env.has_reached(ms + INHERITED_STALE_MS))
+        {
+            self.former = None;
+        }
+        // The successor of another handover keeps its loan open, and must get the rest all the same.
+        self.former.filter(|_| is_waiting || self.handover.is_none())
     }
 
     fn elect(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
@@ -209,6 +238,10 @@ impl Home {
 
 /// Returns whether consumers other than the successor's may have messages.
 fn is_held_elsewhere(visit: &Visit<'_, '_>, loans: &Loans, successor: BrokerId) -> bool {
-    visit.env.queue().map(Queue::stats).is_some_and(|stats| stats.acquired + stats.removing > 0)
-        || loans.open().any(|node| node != successor)
+    visit.env.queue().is_some_and(has_unsettled) || loans.open().any(|node| node != successor)
+}
+
+fn has_unsettled(queue: &Queue) -> bool {
+    let stats = queue.stats();
+    stats.acquired + stats.removing > 0
 }

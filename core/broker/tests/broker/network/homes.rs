@@ -234,6 +234,25 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
 }
 
 #[test]
+fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
+    for (node, credit) in [(B, 4), (B, 15), (C, 4), (C, 15)] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            let local = Consumer::new(mesh, A, "q", 1);
+            mesh[B].fill("q", 0..10);
+            mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+            [B, C].into_iter().for_each(|node| mesh[node].fill("q", (10..20).map(|n| n + 100 * node as u64)));
+            mesh[A][local.c].close();
+            mesh.pass(500);
+            let first = Consumer::new(mesh, node, EXCLUSIVE, credit);
+            mesh[node][first.c].close();
+            let numbers = Vec::from_iter(mesh.consume(C, EXCLUSIVE, 3_000).into_iter().map(|(number, _)| number));
+            assert_eq!((&numbers[..10], numbers.len()), (&Vec::from_iter(0..10)[..], 30), "{node} {credit}");
+        });
+    }
+}
+
+#[test]
 fn a_crash_during_a_handover_keeps_the_order() {
     for (turns, node) in (2..40).step_by(5).flat_map(|turns| [(turns, A), (turns, B)]) {
         clusters(|mesh| {
