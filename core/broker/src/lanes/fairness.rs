@@ -60,6 +60,13 @@ impl Station {
         }
     }
 
+    /// Returns how many messages wait on other nodes to go to a peer by way of this one.
+    pub(super) fn detoured_supply(&self, to: &Pairing) -> u64 {
+        let sources = self.pairings.iter().filter(|from| to.cut_off.contains(&from.session.peer()));
+        let served = sources.filter(|from| self.downstreams(from).any(|it| it.session.id == to.session.id));
+        served.map(|from| from.remote.supply.min(u32::MAX.into())).sum()
+    }
+
     /// Lets the messages of nodes without consumers take turns with the backlog, for as long as there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
         let has_backlog =
@@ -76,9 +83,13 @@ impl Station {
             let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
             let continues = has_backlog || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
             self.interleaves = continues;
+            let members = env.cx.members.clone();
             env.queues.lend(env.cx, env.id, |queue, _, _| {
                 let mut interleaving = Interleaving(queue);
-                starving.for_each(|pairing| interleaving.invite(pairing.session.peer()));
+                for peer in starving.map(|pairing| pairing.session.peer()) {
+                    interleaving.invite(peer);
+                    members.reached_through(peer).for_each(|node| interleaving.invite(node));
+                }
                 if !continues {
                     interleaving.end();
                 } else if is_arriving {

@@ -225,7 +225,15 @@ impl Pairing {
     }
 
     fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
-        let insists = self.lookup_hops.map_or(self.pushes() && self.backlog > 0, |hops| hops > 0);
+        // A node that got the queue after the first question has no use for it, and so would never begin the pairing.
+        let is_detour = || {
+            (state.supply > 0 || !state.demand.is_empty())
+                && self.audience.is_none()
+                && !env.id.is_transient()
+                && env.cx.members.reached_through(self.session.peer()).next().is_some()
+        };
+        let insists =
+            self.lookup_hops.map_or_else(|| self.pushes() && self.backlog > 0 || is_detour(), |hops| hops > 0);
         if insists && env.has_reached(self.exchange.retry_at_ms) {
             self.exchange.retry_delay_ms = (self.exchange.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
             self.exchange.retry_at_ms = env.now_ms() + self.exchange.retry_delay_ms;

@@ -26,6 +26,12 @@ impl Members {
         let member = self.others.get(&node).filter(|member| !member.is_synchronizing);
         member.and_then(|member| member.path).is_some_and(|path| path.session == session)
     }
+
+    /// Returns the nodes that are reached by way of `relay`.
+    pub(crate) fn reached_through(&self, relay: BrokerId) -> impl Iterator<Item = BrokerId> {
+        let via = |member: &Member| member.path?.relay.map(|(node, _)| node);
+        self.others.iter().filter(move |(_, member)| via(member) == Some(relay)).map(|(node, _)| *node)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -65,6 +65,42 @@ fn messages_go_round_a_broken_link() {
 }
 
 #[test]
+fn messages_go_round_a_broken_link_by_way_of_a_node_that_joined_later() {
+    meshes(3, |mesh| {
+        [A, C].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(1_000);
+        let c = mesh[C].client("consumer");
+        let r = mesh[C][c].receiver("q", 100);
+        mesh.join(B, "main", "correct horse battery");
+        mesh.pass(3_000);
+        mesh.separated.push([A, C]);
+        mesh.cut(A);
+        mesh[A].fill("q", 0..5);
+        mesh.pass(2_000);
+        assert_eq!(mesh[C][c].numbers(r), Vec::from_iter(0..5));
+    });
+}
+
+#[test]
+fn messages_that_go_round_a_broken_link_pass_a_backlog() {
+    clusters(|mesh| {
+        mesh.separated.push([A, C]);
+        mesh.cut(C);
+        mesh[C].fill("q", 100..400);
+        let c = mesh[C].client("busy");
+        let r = mesh[C][c].receiver("q", 1);
+        mesh[A].fill("q", 0..12);
+        for _ in 0..80 {
+            mesh[C][c].accept_all(r);
+            mesh[C][c].credit(r, 1);
+            mesh.pass(25);
+        }
+        let moved = mesh[C][c].numbers(r).into_iter().filter(|n| *n < 100);
+        assert_eq!(Vec::from_iter(moved), Vec::from_iter(0..12));
+    });
+}
+
+#[test]
 fn a_drain_moves_delayed_messages_with_their_due_time_even_if_it_is_interrupted() {
     for turns in [0, 4, 6, 8, 10, 12, 16] {
         clusters(|mesh| {
