@@ -1,7 +1,7 @@
 //! Showing and changing address rules and the settings of queues.
 
 use super::{Executor, Step, not_found};
-use crate::command::{Refusal, Reply, SettingsCommand, SettingsReport};
+use crate::command::{Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport};
 use crate::error::{Error, ErrorKind};
 use crate::lanes::node_name;
 use crate::mail::{CommandStep, DefinitionsMail, Kind, Principal, REGISTRY, ReportAs};
@@ -85,8 +85,18 @@ impl Executor<'_> {
         self.update_settings(id, &Principal::System, name, &set, &[])
     }
 
+    /// Makes "not found" retryable while a node that cannot be asked may have the queue.
+    fn qualify_absence(&self, refusal: Refusal) -> Refusal {
+        match self.cx.not_found(refusal.detail.clone()) {
+            error if refusal.kind == RefusalKind::NotFound && error.kind != ErrorKind::NotFound => {
+                Refusal { kind: RefusalKind::Unavailable, code: "node-unavailable", detail: error.text }
+            }
+            _ => refusal,
+        }
+    }
+
     fn update_settings(&mut self, id: u64, user: &Principal, name: &str, set: &PolicyPatch, unset: &[String]) -> Step {
-        let queue = self.find(name)?;
+        let queue = self.find(name).map_err(|refusal| self.qualify_absence(refusal))?;
         let definition = self.queues.get(queue).and(self.topology.directory().by_id(queue));
         let before = self.topology.own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
         let kept = before.iter().filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
