@@ -179,6 +179,9 @@ impl Reconciler<'_> {
                 self.update(&queue, kind, &definition, record)
             }
             _ if is_imported => {}
+            (None, Some(_)) if change_of(&definition) == Change::Implicit => {
+                self.end_unused_subscription(&queue, &definition, is_used)
+            }
             (wanted, Some(_)) => self.end_subscription(&queue, &definition, wanted.is_some(), is_used),
             (_, None) => self.delete(&queue, kind, &definition, is_used),
         }
@@ -206,10 +209,8 @@ impl Reconciler<'_> {
     }
 
     fn delete(&mut self, queue: &QueueDefinition, kind: Kind, definition: &Definition, is_used: Option<bool>) {
-        let (id, now_ms) = (queue.id, self.cx.now.mono_ms());
-        let grace = self.state.grace.get(&id).filter(|(version, _)| *version == definition.version);
-        let ends_ms = grace.map_or(now_ms + GRACE_MS, |(_, at_ms)| *at_ms);
-        let (is_over, is_automatic) = (now_ms >= ends_ms, change_of(definition) == Change::Implicit);
+        let (id, is_automatic) = (queue.id, change_of(definition) == Change::Implicit);
+        let is_over = self.cx.now.mono_ms() >= self.grace_end_ms(id, definition);
         match is_used {
             None => {
                 self.topology.set_evicting(id, true);
@@ -218,10 +219,31 @@ impl Reconciler<'_> {
             }
             Some(true) if is_automatic => self.write_record(id, Change::Implicit),
             Some(true) if is_over => self.restore(queue),
-            Some(_) => {
-                self.state.grace.insert(id, (definition.version, ends_ms));
-                self.cx.set_timer(Service::Definitions, id.0, Some(ends_ms));
+            Some(_) => self.await_grace(id, definition),
+        }
+    }
+
+    fn grace_end_ms(&self, id: QueueId, definition: &Definition) -> u64 {
+        let grace = self.state.grace.get(&id).filter(|(version, _)| *version == definition.version);
+        grace.map_or(self.cx.now.mono_ms() + GRACE_MS, |(_, at_ms)| *at_ms)
+    }
+
+    fn await_grace(&mut self, id: QueueId, definition: &Definition) {
+        let ends_ms = self.grace_end_ms(id, definition);
+        self.state.grace.insert(id, (definition.version, ends_ms));
+        self.cx.set_timer(Service::Definitions, id.0, Some(ends_ms));
+    }
+
+    /// An operator has deleted the subscription on another node, which is no reason to lose this node's messages.
+    fn end_unused_subscription(&mut self, queue: &QueueDefinition, definition: &Definition, is_used: Option<bool>) {
+        let id = queue.id;
+        match is_used {
+            None => self.check(id, Kind::Subscription, definition, UseCheck::ArrivedSince(0)),
+            Some(false) if self.queues.topics().consumers(id) == 0 => {
+                self.queues.subscriptions(self.cx, self.topology).end_subscription(id, DiscardReason::Unsubscribed)
             }
+            Some(_) if self.cx.now.mono_ms() >= self.grace_end_ms(id, definition) => self.restore(queue),
+            Some(_) => self.await_grace(id, definition),
         }
     }
 

@@ -10,6 +10,7 @@ mod explanations;
 mod lists;
 mod reach;
 mod serving;
+mod subscriptions;
 pub(crate) mod survey;
 
 pub(crate) use calls::{Nodes, SilentNodes};
@@ -60,6 +61,12 @@ pub(crate) async fn extend(State(app): Shared, mut request: Request, next: Next)
     let is_in_database = app.node.holder.get().is_some()
         && route.starts_with("/api/v1/transactions")
         && query.get("kind").is_none_or(|kind| kind != "local");
+    if !nodes.is_alone() && !is_for_one && subscriptions::ends_some(request.method(), &route) {
+        let call = Call { method: Method::DELETE, uri, ..Call::default() };
+        let local = Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
+        let deletion = subscriptions::Deletion { is_forced: query.flag("force")?, needs_all: on_all == Some(true) };
+        return Ok(deletion.run(&nodes, local, &route, &call).await.into_response());
+    }
     if reach == Reach::Change && !nodes.is_alone() && remote.is_none() && on_all != Some(true) {
         return Ok(changes::on_this_node(NodeAnswer::read(&app.node.name, next.run(request).await).await));
     }

@@ -121,6 +121,31 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
 }
 
 #[test]
+fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
+    let (_dir, [a, b, c]) = cluster();
+    let subscribe_and_publish = || {
+        run(&b, "subscription create s --topic prices");
+        run(&a, "send topic://prices x --count 7");
+        run(&c, "send topic://prices x --count 2");
+    };
+    let is_gone = || [&a, &b, &c].iter().all(|node| api(node, "subscriptions/s")["status"] == 404);
+    subscribe_and_publish();
+    has(&fail(&b, "subscription delete s"), "holds 7 messages on node a");
+    assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 9);
+    has(&run(&b, "subscription delete s --force --json"), r#""messages":9,"name""#);
+    assert!(is_gone());
+
+    subscribe_and_publish();
+    has(&run(&b, "topic delete prices --force"), "deleted with 9 messages");
+    assert!(is_gone());
+
+    subscribe_and_publish();
+    has(&run(&b, "subscription delete s --force --node c"), "deleted with 2 messages on node c only");
+    until("the restoration", &|| api(&b, "subscriptions/s?cluster=false")["messages"] == 0);
+    assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 7);
+}
+
+#[test]
 fn a_node_that_is_paused_or_down_is_unknown() {
     let (_dir, [a, b, c]) = cluster();
     run(&a, "queue create orders");

@@ -202,7 +202,7 @@ impl Executor<'_> {
             let detail = format!("subscription \"{name}\" has a consumer on another node; close that first");
             return Err(conflict("subscription-in-use", detail));
         }
-        self.queues.subscriptions(self.cx, self.topology).end_subscription(queue, DiscardReason::Unsubscribed);
+        self.queues.subscriptions(self.cx, self.topology).delete_subscription(queue, DiscardReason::Unsubscribed);
         self.cx.when_defined(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
         Ok(None)
     }

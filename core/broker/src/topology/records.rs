@@ -112,6 +112,13 @@ impl Topology {
         };
     }
 
+    /// Records that a subscription ends here, and on other nodes only if they have no messages for it.
+    pub(crate) fn record_local_unsubscription(&self, cx: &mut Context, id: QueueId) {
+        if let Some(binding) = self.subscriptions.by_id(id).filter(|binding| binding.is_durable()) {
+            record_unsubscription(cx, binding, Change::Implicit);
+        }
+    }
+
     /// Records the subscription that a client or an operator has asked for. That also decides between differing filters.
     pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
         let Some(binding) = self.subscriptions.by_id(id).filter(|it| it.is_durable() && cx.has_catalog()) else {
@@ -128,10 +135,10 @@ impl Topology {
 }
 
 /// Leaves a tombstone, unless the catalog has ended or replaced the subscription first.
-pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding) {
+pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change: Change) {
     let name = binding.key.as_ref().map(SubscriptionKey::record_name).unwrap_or_default();
     if Record::find(cx, Kind::Subscription, &name).is_some_and(|record| record.has_filters_of(binding)) {
-        cx.define(Kind::Subscription, &name, None, Change::Explicit);
+        cx.define(Kind::Subscription, &name, None, change);
     }
 }
 

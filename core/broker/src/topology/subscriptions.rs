@@ -2,6 +2,7 @@
 
 use super::records::record_unsubscription;
 use super::{FIRST_RESERVE, Topology, default_settings};
+use crate::catalog::Change;
 use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
@@ -57,7 +58,7 @@ impl Topology {
     pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, binding: Option<Arc<Binding>>) {
         let old = self.subscriptions.set(id, binding.clone());
         if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
-            old.iter().filter(|_| binding.is_none()).for_each(|old| record_unsubscription(cx, old));
+            old.iter().filter(|_| binding.is_none()).for_each(|old| record_unsubscription(cx, old, Change::Explicit));
             cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_ref().map(|binding| binding.encode()));
             cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
         }

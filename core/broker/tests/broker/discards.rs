@@ -3,9 +3,10 @@
 use crate::address_settings::update;
 use crate::coordinator::{controlled, declare, discharge};
 use crate::matching::{configure, send, tagged};
+use crate::network::unsubscribe_at;
 use crate::temporary::{QUEUE, create};
 use crate::topics::{DURABLE, PLAIN, Sub, TOPIC, URGENT, unsubscribe};
-use crate::world::{Msg, World, each, meshes, number, paged};
+use crate::world::{Mesh, Msg, World, each, meshes, number, paged};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_broker::DiscardReason::{self, *};
 use packhorse_broker::{Command, Discards, MessageCommand, Removal, Reply, TopicCommand, TopicReply};
@@ -240,20 +241,36 @@ fn the_messages_of_a_temporary_queue_are_counted() {
 }
 
 #[test]
-fn messages_for_a_subscription_that_another_node_has_deleted_are_counted() {
+fn messages_for_a_subscription_that_ends_on_another_node_are_counted() {
     meshes(2, |mesh| {
         (0..2).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
-        mesh.pass(5_000);
-        DURABLE.take_at(mesh, 1, "a");
-        mesh.pass(10);
-        mesh.isolated.push(1);
-        mesh.cut(1);
-        mesh[0].fill(TOPIC, 0..3);
-        mesh[1].ask(Command::Topics(TopicCommand::SubscriptionDelete { name: "s".into(), force: true }));
-        mesh.isolated.clear();
-        mesh.pass(200_000);
+        unsubscribe_behind_a_backlog(mesh);
+        assert_discarded(&mut mesh[0], "t::", Unsubscribed, 3);
+    });
+}
+
+#[test]
+fn messages_for_a_subscription_that_ends_behind_a_bridge_are_counted() {
+    meshes(2, |mesh| {
+        mesh.bridge(0, 1, |_| {});
+        unsubscribe_behind_a_backlog(mesh);
         assert_discarded(&mut mesh[0], "t\"", RemoteUnsubscribed, 3);
     });
+}
+
+/// Node 0 is cut off and has three messages for the subscription when its client unsubscribes on node 1.
+fn unsubscribe_behind_a_backlog(mesh: &mut Mesh) {
+    mesh.pass(5_000);
+    DURABLE.take_at(mesh, 1, "a");
+    mesh.pass(10);
+    mesh.isolated.push(1);
+    mesh.cut(1);
+    mesh[0].fill(TOPIC, 0..3);
+    mesh.pass(100);
+    let c = mesh[1].client("a");
+    assert_eq!(unsubscribe_at(mesh, 1, c, DURABLE.name), "");
+    mesh.isolated.clear();
+    mesh.pass(200_000);
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Sub<'_> {
 }
 
 /// Returns the error condition, which is empty on success.
-fn unsubscribe_at(mesh: &mut Mesh, node: usize, c: world::C, name: &str) -> String {
+pub(crate) fn unsubscribe_at(mesh: &mut Mesh, node: usize, c: world::C, name: &str) -> String {
     let link = crate::topics::attach(&mut mesh[node], c, name, None);
     mesh.run();
     if mesh[node][c].links[link].attached {

@@ -113,7 +113,7 @@ impl Subscriptions<'_> {
                 }
                 Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
             },
-            TopicsMail::End(id, reason) => self.end_subscription(id, reason),
+            TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
                 let later = self.queues.topics_mut().topics.detours.remove(&key).unwrap_or_default();
@@ -278,6 +278,12 @@ impl Subscriptions<'_> {
         let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
         self.queues.topics_mut().bind(self.cx, id, queue.name, binding, gets_backlog);
         Ok(id)
+    }
+
+    /// Ends a subscription for an operator. The command reports only this node's messages, so other nodes keep theirs.
+    pub(crate) fn delete_subscription(&mut self, id: QueueId, reason: DiscardReason) {
+        self.topology.record_local_unsubscription(self.cx, id);
+        self.end_subscription(id, reason);
     }
 
     /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from it are decided.

@@ -4,7 +4,7 @@ use super::{A, B, C, fresh, unsubscribe_at};
 use crate::address_settings::{change, declaration, declare, set_rules};
 use crate::topics::{GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, topic};
 use crate::world::{Mesh, mesh, meshes};
-use packhorse_broker::{CatalogReport, Command, NetworkCommand, NetworkReply, Reply};
+use packhorse_broker::{CatalogReport, Command, NetworkCommand, NetworkReply, Reply, TopicCommand};
 
 const NODES: [usize; 3] = [A, B, C];
 
@@ -197,6 +197,28 @@ fn any_node_unsubscribes_and_a_late_node_keeps_only_what_it_confirmed_meanwhile(
 }
 
 #[test]
+fn an_operator_who_deletes_a_subscription_removes_no_message_on_another_node() {
+    let of_subscription = || TopicCommand::SubscriptionDelete { name: "s".into(), force: true };
+    let of_topic = || TopicCommand::Delete { name: TOPIC.into(), force: true };
+    for (deletion, is_late) in [(of_subscription as fn() -> _, false), (of_subscription, true), (of_topic, false)] {
+        meshes(3, |mesh| {
+            join(mesh);
+            GLOBAL.take_at(mesh, A, "x");
+            mesh[C].fill(TOPIC, 0..2);
+            if is_late {
+                isolate(mesh, C);
+            }
+            mesh.execute(B, Command::Topics(deletion()));
+            heal(mesh);
+            assert_eq!(GLOBAL.take_at(mesh, A, "x"), [0, 1]);
+            mesh.execute(B, Command::Topics(deletion()));
+            heal(mesh);
+            assert_eq!(exists(mesh, "t::s"), [false; 3]);
+        });
+    }
+}
+
+#[test]
 fn a_late_replacement_destroys_no_message_that_was_confirmed_meanwhile() {
     meshes(3, |mesh| {
         join(mesh);
@@ -216,7 +238,10 @@ fn nothing_is_said_not_to_exist_while_a_node_is_unreachable() {
     meshes(3, |mesh| {
         join(mesh);
         set_rules(&mut mesh[A], &[("q", "auto_create=false")]);
-        for expected in ["amqp:not-found", "amqp:precondition-failed"] {
+        for (expected, code) in
+            [("amqp:not-found", "queue-not-found"), ("amqp:precondition-failed", "node-unavailable")]
+        {
+            assert_eq!(mesh[A].refused(change("q", "max_deliveries=3")), code);
             let c = mesh[A].client("producer");
             let s = mesh[A][c].sender("q");
             assert_eq!(unsubscribe(mesh, A), expected);

@@ -14,6 +14,7 @@ const CHOICES: &[&str] = &["this node only", "all nodes"];
 /// Adds the choice to an action that has one, and applies it to the request.
 pub(super) async fn offer(visit: &Visit, name: &str, form: &Fields, action: &mut Action) -> Result<(), Problem> {
     let has_choice = matches!(name.split('-').next(), Some("pause" | "resume" | "purge" | "delete" | "retry" | "move"))
+        && !matches!(name, "delete-topic" | "delete-subscription")
         && visit.query.get("sequence").is_empty();
     if has_choice && !Nodes::list(&visit.console.app, &visit.principal).await?.is_alone() {
         action.consequence += &format!(" This is node {}.", visit.console.app.node.name);
