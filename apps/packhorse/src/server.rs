@@ -107,7 +107,7 @@ pub(crate) enum Config {
     /// Print a configuration file with every setting described and commented out
     Template,
     /// Make a running broker reload its certificates and its configuration file
-    Reload(Online),
+    Reload(Box<Online>),
     /// Check that `serve` can start from a configuration file on this machine
     Check {
         /// Configuration file in TOML format
