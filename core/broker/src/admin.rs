@@ -154,7 +154,10 @@ impl Executor<'_> {
         if self.admin.stopping && is_long {
             return Err(stopping(None));
         }
-        let shard = self.shard_of(&command)?;
+        // The routes of other commands ask all nodes, or say that they have asked only one.
+        let is_update =
+            matches!(command, Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. }));
+        let shard = self.shard_of(&command).map_err(|it| if is_update { self.qualify_absence(it) } else { it })?;
         if shard != self.cx.shard() {
             let command = Command::As { user, command: Box::new(command) };
             return self.continue_on(shard, CommandStep::Run(command).of(id));

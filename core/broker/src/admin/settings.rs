@@ -86,7 +86,7 @@ impl Executor<'_> {
     }
 
     /// Makes "not found" retryable while a node that cannot be asked may have the queue.
-    fn qualify_absence(&self, refusal: Refusal) -> Refusal {
+    pub(super) fn qualify_absence(&self, refusal: Refusal) -> Refusal {
         match self.cx.not_found(refusal.detail.clone()) {
             error if refusal.kind == RefusalKind::NotFound && error.kind != ErrorKind::NotFound => {
                 Refusal { kind: RefusalKind::Unavailable, code: "node-unavailable", detail: error.text }
@@ -96,7 +96,7 @@ impl Executor<'_> {
     }
 
     fn update_settings(&mut self, id: u64, user: &Principal, name: &str, set: &PolicyPatch, unset: &[String]) -> Step {
-        let queue = self.find(name).map_err(|refusal| self.qualify_absence(refusal))?;
+        let queue = self.find(name)?;
         let definition = self.queues.get(queue).and(self.topology.directory().by_id(queue));
         let before = self.topology.own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
         let kept = before.iter().filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
