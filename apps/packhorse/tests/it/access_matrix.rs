@@ -24,6 +24,8 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         ("GET", "users" | "permissions") if path.contains("{user}") => &["admin", "owner"],
         (_, "users") if path.contains("{user}/") => &["admin", "owner"],
         (_, "users" | "permissions") => &["admin"],
+        // Its conflicts name users.
+        ("GET", "cluster") if path.ends_with("/catalog") => &["admin"],
         ("GET", _) => &["admin", "viewer"],
         _ => &["admin"],
     }

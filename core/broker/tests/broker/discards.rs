@@ -250,9 +250,10 @@ fn messages_for_a_subscription_that_ends_on_another_node_are_counted() {
 }
 
 #[test]
-fn messages_for_a_subscription_that_ends_behind_a_bridge_are_counted() {
+fn messages_for_a_subscription_that_ends_on_a_node_without_a_catalog_are_counted() {
     meshes(2, |mesh| {
-        mesh.bridge(0, 1, |_| {});
+        mesh.lane_version = Some(4);
+        (0..2).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
         unsubscribe_behind_a_backlog(mesh);
         assert_discarded(&mut mesh[0], "t\"", RemoteUnsubscribed, 3);
     });

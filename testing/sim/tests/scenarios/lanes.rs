@@ -170,9 +170,9 @@ fn await_counts(script: &mut Script, queue: &str, expected: (u64, u64)) {
 }
 
 fn limit(script: &mut Script, queue: &str, limits: QueueLimits) {
-    let patch = QueuePatch { limits: Some(limits), ..QueuePatch::default() };
-    let reply = script.operate(Command::QueuePut { name: queue.into(), patch });
-    assert!(matches!(reply, Some(Reply::Created { .. })), "{reply:?}");
+    script.operate(Command::QueuePut { name: queue.into(), patch: QueuePatch::default() });
+    let reply = script.operate(Command::QueueChange { name: queue.into(), limits });
+    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
 }
 
 fn max_messages(count: u64) -> QueueLimits {

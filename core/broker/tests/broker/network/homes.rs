@@ -225,6 +225,7 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
         let remote = Consumer::new(mesh, C, "q", 12);
         remote.accept_all(mesh);
         assert_eq!(remote.numbers(mesh), Vec::from_iter(0..12));
+        remote.accept_all(mesh);
         mesh[B].fill("other", 0..1);
         assert_eq!(mesh.consume(C, "other?exclusive=true", 500), fresh([0]), "the arbiter has moved too");
         mesh.crash(A);

@@ -65,7 +65,7 @@ fn a_replay_fences_the_old_socket_and_is_answered_from_what_the_owner_knows() {
 
 #[test]
 fn a_replay_fails_while_the_owner_is_down_and_a_new_branch_does_not() {
-    clusters(2, |mesh| {
+    clusters(3, |mesh| {
         let mut old = connect_at(mesh, 0, "c");
         run(mesh, 0, &mut old, "x", &STEPS[..2]);
         isolate(mesh, 0);
@@ -77,7 +77,7 @@ fn a_replay_fails_while_the_owner_is_down_and_a_new_branch_does_not() {
         heal(mesh);
         assert_eq!(call(mesh, 1, &mut new, txn(Recover, None)), "1 xids");
         assert_eq!(call(mesh, 1, &mut new, txn(CommitTwoPhase, branch("x"))), OK);
-        assert_eq!(mesh.depths("out"), [1, 1]);
+        assert_eq!(mesh.depths("out"), [1, 1, 0]);
     });
 }
 
