@@ -1,8 +1,9 @@
-//! What the services of a cluster build on: its members, calls between them, and replication of the catalog.
+//! What the services of a cluster build on: its members, calls and circuits between them, and replication of the catalog.
 //!
 //! Everything but the timers is on the registry.
 
 mod calls;
+mod circuits;
 mod membership;
 mod replication;
 
@@ -11,6 +12,7 @@ use crate::context::Context;
 use crate::definitions::list_conflicts;
 use crate::mail::{Body, ClusterMail, Kind, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef};
 use calls::Calls;
+use circuits::{Circuits, Hop};
 use membership::Membership;
 use packhorse_lane::wire::{ClusterFrame, Control, Definition, Frame};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
@@ -24,6 +26,7 @@ const DEFINITIONS_PER_TURN: usize = 256;
 pub(crate) struct Cluster {
     membership: Membership,
     calls: Calls,
+    circuits: Circuits,
     replication: Replication,
     timers: SortedMap<(Service, u64), u64>,
     deadlines: SortedSet<(u64, Service, u64)>,
@@ -67,6 +70,16 @@ impl Cluster {
             }
             ClusterMail::Frame(from, ClusterFrame::Call(call)) => calls::on_call(cx, Some(from), call),
             ClusterMail::Frame(_, ClusterFrame::Response(response)) => self.calls.on_response(cx, response),
+            ClusterMail::Frame(from, ClusterFrame::Forward { connection, circuit, segment }) => {
+                // Without that session, the sender learns from the list of neighbors that its circuit has ended.
+                if let Some(to) = self.membership.session(connection) {
+                    send(cx, to, ClusterFrame::Forwarded { connection: from.connection.0, circuit, segment });
+                }
+            }
+            ClusterMail::Frame(session, ClusterFrame::Forwarded { connection, circuit, segment }) => {
+                self.circuits.on_segment(cx, &self.membership, Hop { session, connection }, circuit, segment)
+            }
+            ClusterMail::Circuit(session, event) => self.circuits.on_event(cx, session, event),
             ClusterMail::Frame(from, frame) => self.replication.on_frame(cx, from, frame),
             ClusterMail::Stored(node, definitions) => self.unmerged.push((node, definitions)),
             ClusterMail::Call(call) => self.calls.begin(cx, call, self.membership.known.is_connecting),
@@ -137,11 +150,13 @@ impl Cluster {
             }
         }
         let call_ms = self.calls.update(cx, is_connecting);
+        let circuit_ms = self.circuits.update(cx, &self.membership);
         let timer_ms = self.deadlines.first().map(|(at_ms, ..)| *at_ms);
-        self.due_ms = [again, waiter_ms, call_ms, timer_ms].into_iter().flatten().min();
+        self.due_ms = [again, waiter_ms, call_ms, circuit_ms, timer_ms].into_iter().flatten().min();
     }
 
     fn update_members(&mut self, cx: &mut Context) {
+        self.circuits.remove_broken(cx, &self.membership);
         if self.membership.publish(cx, &|session| self.replication.is_synchronizing(session)) {
             self.calls.fail_broken(cx);
         }
@@ -151,8 +166,12 @@ impl Cluster {
         self.alarms.iter().map(|(code, text)| Alarm { code, text: text.clone() })
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("calls to other nodes", self.calls.len()), ("replication waiters", self.replication.waiters())]
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("calls to other nodes", self.calls.len()),
+            ("circuits", self.circuits.len()),
+            ("replication waiters", self.replication.waiters()),
+        ]
     }
 }
 

@@ -79,7 +79,6 @@ struct Shared {
     agenda: Agenda,
     forwarders: Forwarders,
     homes: homes::Homes,
-    broken_links: fairness::BrokenLinks,
     /// Rises when sessions or permissions change, which makes each station renew its pairings.
     generation: u64,
     draining: bool,
@@ -266,7 +265,6 @@ impl Lanes {
 
     pub(crate) fn on_service(&mut self, host: &mut Host<'_>, event: ServiceEvent) {
         if let ServiceEvent::MembersChanged(_) = event {
-            self.shared.broken_links.update(host.cx);
             self.review();
         }
         if let ServiceEvent::Timer(queue @ 1..) = event {

@@ -25,8 +25,9 @@ pub(crate) use link::{
     TxnHandle,
 };
 pub(crate) use network::{
-    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, Label, LanesMail, LargeEvent, Opened,
-    PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef, Subject, Survey, cluster_terms,
+    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS, Label, LanesMail,
+    LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef, Subject, Survey,
+    cluster_terms,
 };
 pub(crate) use packhorse_access::Principal;
 pub(crate) use queue::{

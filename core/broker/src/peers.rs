@@ -159,7 +159,8 @@ impl Peers {
         }
         self.compare_bridges(cx);
         let in_use = SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
-        let members = SortedSet::from_iter(self.connections.values().filter_map(|c| c.opened.member));
+        let direct = self.connections.values().filter(|c| !c.opened.session.is_circuit());
+        let members = SortedSet::from_iter(direct.filter_map(|c| c.opened.member));
         let next_dial = self.dials.connect(cx, |key, broker| {
             in_use.contains(&key) || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
         });
@@ -206,8 +207,12 @@ impl Peers {
         let is_late = connection.deadline_ms.is_some_and(|deadline| deadline <= cx.now.mono_ms());
         let is_bridge = connection.opened.member.is_none();
         let is_dropped = is_bridge && connection.opened.dial.is_some_and(|token| self.dials.by_token(token).is_none());
+        // A circuit closes its lanes before the sessions that may carry it end.
+        let may_carry = || self.stopping && self.connections.keys().any(|other| other.is_circuit() && *other > session);
         match connection.stage {
-            Stage::Ending { shards } if shards == 0 || is_late => self.close(cx, session, self.ending_reason()),
+            Stage::Ending { shards } if shards == 0 && !may_carry() || is_late => {
+                self.close(cx, session, self.ending_reason())
+            }
             _ if self.stopping || is_dropped => self.end(cx, session),
             Stage::Contested => self.resolve_contest(cx, session, is_late),
             _ if is_late => self.close(cx, session, Stall::new("connection-lost", "the handshake timed out")),
@@ -258,11 +263,11 @@ impl Peers {
         let Some(connection) = connection else { return };
         if !why.is_refusal() || why.code == "node-removed" {
             let text = format!("{} disconnected: {}", connection.describe(), why.text);
-            return cx.outbox.log(Level::Info, Some(session.connection), text);
+            return cx.outbox.log(Level::Info, session.socket(), text);
         }
         let text = format!("{} is refused: {}", connection.describe(), why.text);
         if self.refusal.as_ref().is_none_or(|(last, _)| *last != text) {
-            cx.outbox.log(Level::Warn, Some(session.connection), text.clone());
+            cx.outbox.log(Level::Warn, session.socket(), text.clone());
         }
         self.refusal = Some((text, cx.now.mono_ms()));
     }

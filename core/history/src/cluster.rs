@@ -34,7 +34,6 @@ struct Progress {
 struct Calm {
     since: u64,
     limit: u64,
-    first_message: u64,
 }
 
 /// How much a [`ClusterOracle`] has checked.
@@ -137,10 +136,9 @@ impl ClusterOracle {
         self.checks.client_ids += 1;
     }
 
-    /// Begins a period in which a message may wait for at most `limit`. With `only_new`, earlier messages are exempt.
-    pub fn begin_calm(&mut self, now: u64, limit: u64, only_new: bool) {
-        let first_message = if only_new { self.messages.len() as u64 } else { 0 };
-        self.calm = Some(Calm { since: now, limit, first_message });
+    /// Begins a period in which a message may wait for at most `limit`.
+    pub fn begin_calm(&mut self, now: u64, limit: u64) {
+        self.calm = Some(Calm { since: now, limit });
     }
 
     /// Ends that period, and checks the messages that still wait.
@@ -154,7 +152,7 @@ impl ClusterOracle {
     }
 
     fn check_wait(&mut self, number: u64, now: u64) {
-        let Some(Calm { since, limit, .. }) = self.calm.filter(|calm| number >= calm.first_message) else { return };
+        let Some(Calm { since, limit }) = self.calm else { return };
         let Message { queue, group: None, is_delivered: false, confirmed_at, .. } = self.messages[number as usize]
         else {
             return;

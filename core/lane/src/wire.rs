@@ -9,7 +9,7 @@ mod patterns;
 mod session;
 mod topics;
 
-pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor};
+pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Segment};
 pub use codec::{Malformed, Wire};
 pub use custody::CustodyReport;
 pub use lane::{Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget};

@@ -1,5 +1,6 @@
 //! Derives the members of the cluster, and the path to each, from the catalog and the sessions.
 
+use super::circuits::Hop;
 use super::send;
 use crate::catalog::Change;
 use crate::context::Context;
@@ -31,6 +32,18 @@ impl Membership {
 
     pub(super) fn set_neighbors(&mut self, session: SessionRef, nodes: Vec<Neighbor>) {
         self.sessions.entry(session).and_modify(|(_, neighbors)| *neighbors = nodes);
+    }
+
+    /// Returns the session that the list of neighbors gives this number.
+    pub(super) fn session(&self, connection: u64) -> Option<SessionRef> {
+        let mut current = self.sessions.iter().filter(|(_, (node, _))| !node.is_legacy).map(|(session, _)| *session);
+        current.find(|session| session.connection.0 == connection)
+    }
+
+    /// Returns the relay and the node behind it, while both sessions last.
+    pub(super) fn along(&self, hop: Hop) -> Option<(BrokerId, BrokerId)> {
+        let (relay, neighbors) = self.sessions.get(&hop.session)?;
+        Some((relay.node, neighbors.iter().find(|neighbor| neighbor.connection == hop.connection)?.broker))
     }
 
     fn announce(&self, cx: &mut Context) {
@@ -82,14 +95,7 @@ impl Membership {
             (member.is_legacy, member.is_synchronizing) = (direct.is_legacy, is_synchronizing(session));
         }
         others.remove(&cx.storage.broker_id());
-        let current = || self.sessions.values().filter(|(node, neighbors)| !node.is_legacy && !neighbors.is_empty());
-        let mut broken_links = Vec::new();
-        for (one, neighbors) in current() {
-            let is_missing = |other: &BrokerId| *other != one.node && neighbors.iter().all(|it| it.broker != *other);
-            broken_links
-                .extend(current().map(|(other, _)| other.node).filter(is_missing).map(|other| (one.node, other)));
-        }
-        Members { others, broken_links, is_complete: self.known.has_joined && cx.catalog.was_in_force() }
+        Members { others, is_complete: self.known.has_joined && cx.catalog.was_in_force() }
     }
 }
 

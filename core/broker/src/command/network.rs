@@ -195,6 +195,16 @@ impl Stall {
         Stall { code, text: text.into() }
     }
 
+    /// Takes over the reason with which a peer has closed a session.
+    pub(crate) fn by_peer(code: &str, text: &str) -> Stall {
+        let code = Stall::REFUSALS.into_iter().chain(["closing"]).find(|known| *known == code);
+        Stall::new(code.unwrap_or("connection-lost"), format!("{}{text:.1000}", Stall::BY_PEER))
+    }
+
+    pub(crate) fn superseded() -> Stall {
+        Stall::new("closing", "another connection between the same brokers takes over")
+    }
+
     /// Explains a peer that has this broker's id.
     pub(crate) fn same_broker(is_same_process: bool) -> Stall {
         if is_same_process {

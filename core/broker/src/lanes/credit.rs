@@ -31,7 +31,7 @@ impl Station {
             let lanes = self.outgoing.iter().filter(|lane| lane.session == Some(pairing.session.id));
             let (moving, demand) = (lanes.map(|lane| lane.moving()).sum::<u64>(), self.demand_path(env, pairing));
             // A poll at the sender must keep waiting when its messages are confirmed.
-            let arriving = if pairing.passage.report.is_home { unflushed } else { self.detoured_supply(pairing) };
+            let arriving = if pairing.passage.report.is_home { unflushed } else { 0 };
             self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
         let is_expected = |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);

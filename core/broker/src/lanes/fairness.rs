@@ -1,28 +1,12 @@
-//! Keeps a node's messages from starving behind another node's backlog or a broken link.
+//! Keeps a node's messages from starving behind another node's backlog.
 
 use super::Env;
 use super::pairing::Pairing;
 use super::station::Station;
-use crate::context::Context;
-use packhorse_model::{BrokerId, QueueKind, SortedMap};
 use packhorse_queue::{Interleaving, Queue};
 
-/// How long a link must be broken before messages go round it. Nodes that start connect one by one, and a second route
-/// would reorder their messages.
-const DETOUR_DELAY_MS: u64 = 1_000;
 /// How long a node's consumers may take to reconnect before its messages join another node's backlog.
 const RECONNECT_MS: u64 = 250;
-
-/// The pairs of neighbors that do not reach each other, and since when in monotonic milliseconds.
-#[derive(Debug, Default)]
-pub(super) struct BrokenLinks(SortedMap<(BrokerId, BrokerId), u64>);
-
-impl BrokenLinks {
-    pub(super) fn update(&mut self, cx: &Context) {
-        let since_ms = |link| self.0.get(link).copied().unwrap_or(cx.now.mono_ms());
-        self.0 = cx.members.broken_links.iter().map(|link| (*link, since_ms(link))).collect();
-    }
-}
 
 impl Pairing {
     /// Returns whether the peer is a node on which no consumer has this selector, or takes all messages.
@@ -42,31 +26,6 @@ impl Pairing {
 }
 
 impl Station {
-    /// Notes for each node which others it reaches only through this one.
-    pub(super) fn find_detours(&mut self, env: &mut Env<'_>) {
-        for pairing in &mut self.pairings {
-            pairing.cut_off.clear();
-            if env.shared.broken_links.0.is_empty()
-                || !pairing.has_demand()
-                || pairing.passage.is_homed
-                || env.id.kind() == QueueKind::Forwarder
-            {
-                continue;
-            }
-            let links = env.shared.broken_links.0.iter().filter(|((node, _), _)| *node == pairing.session.peer());
-            for (other, since_ms) in Vec::from_iter(links.map(|((_, other), since_ms)| (*other, *since_ms))) {
-                pairing.cut_off.extend(env.has_reached(since_ms + DETOUR_DELAY_MS).then_some(other));
-            }
-        }
-    }
-
-    /// Returns how many messages wait on other nodes to go to a peer by way of this one.
-    pub(super) fn detoured_supply(&self, to: &Pairing) -> u64 {
-        let sources = self.pairings.iter().filter(|from| to.cut_off.contains(&from.session.peer()));
-        let served = sources.filter(|from| self.downstreams(from).any(|it| it.session.id == to.session.id));
-        served.map(|from| from.remote.supply.min(u32::MAX.into())).sum()
-    }
-
     /// Lets the messages of nodes without consumers take turns with the backlog, for as long as there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
         let has_backlog =
@@ -83,13 +42,9 @@ impl Station {
             let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
             let continues = has_backlog || is_saturated && self.pairings.iter().any(|pairing| is_starving(&pairing));
             self.interleaves = continues;
-            let members = env.cx.members.clone();
             env.queues.lend(env.cx, env.id, |queue, _, _| {
                 let mut interleaving = Interleaving(queue);
-                for peer in starving.map(|pairing| pairing.session.peer()) {
-                    interleaving.invite(peer);
-                    members.reached_through(peer).for_each(|node| interleaving.invite(node));
-                }
+                starving.for_each(|pairing| interleaving.invite(pairing.session.peer()));
                 if !continues {
                     interleaving.end();
                 } else if is_arriving {

@@ -322,13 +322,10 @@ impl Interests {
         condense(wanted)
     }
 
-    /// A node relays between two others only round a broken link. No interest returns to a broker that it came through.
+    /// A node relays nothing between two others. No interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
         let (peer, mut relayed) = (Tag::from(session.peer()).value, Vec::new());
-        let is_cut_off = |from: &Neighbor| cx.members.broken_links.contains(&(session.peer(), from.peer));
-        for (_, table) in
-            self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster() || is_cut_off(from))
-        {
+        for (_, table) in self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster()) {
             let onward = table.received.interests.iter().filter(|interest| {
                 !interest.path.contains(&peer)
                     && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))

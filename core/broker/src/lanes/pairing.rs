@@ -16,7 +16,7 @@ use crate::mail::{Principal, Session};
 use packhorse_access::Right;
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame};
-use packhorse_model::{BrokerId, Head, QueueId, QueueKind, QueueName};
+use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
 /// Minimum time between adverts that only update an estimate.
@@ -54,8 +54,6 @@ pub(super) struct Pairing {
     pub(super) lookup_hops: Option<u8>,
     /// Only for a forwarder.
     pub(super) audience: Option<Audience>,
-    /// The nodes that this peer's demand reaches only through this one.
-    pub(super) cut_off: Vec<BrokerId>,
     pub(super) passage: Passage,
     pub(super) reports: Reports,
     exchange: Exchange,
@@ -93,7 +91,6 @@ impl Pairing {
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
             audience: env.shared.forwarders.get(env.id).map(|forwarder| forwarder.audience),
-            cut_off: Vec::new(),
             passage: Passage::default(),
             reports: Reports::default(),
             exchange: Exchange::default(),
@@ -131,7 +128,7 @@ impl Pairing {
 
     /// Returns whether this peer's demand is passed on to `upstream`.
     pub(super) fn relays_to(&self, upstream: &Pairing) -> bool {
-        relays(&self.session, &upstream.session) || self.cut_off.contains(&upstream.session.peer())
+        relays(&self.session, &upstream.session)
     }
 
     pub(super) fn has_demand(&self) -> bool {
@@ -225,15 +222,7 @@ impl Pairing {
     }
 
     fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
-        // A node that got the queue after the first question has no use for it, and so would never begin the pairing.
-        let is_detour = || {
-            (state.supply > 0 || !state.demand.is_empty())
-                && self.audience.is_none()
-                && !env.id.is_transient()
-                && env.cx.members.reached_through(self.session.peer()).next().is_some()
-        };
-        let insists =
-            self.lookup_hops.map_or_else(|| self.pushes() && self.backlog > 0 || is_detour(), |hops| hops > 0);
+        let insists = self.lookup_hops.map_or_else(|| self.pushes() && self.backlog > 0, |hops| hops > 0);
         if insists && env.has_reached(self.exchange.retry_at_ms) {
             self.exchange.retry_delay_ms = (self.exchange.retry_delay_ms * 2).clamp(RETRY_MS.0, RETRY_MS.1);
             self.exchange.retry_at_ms = env.now_ms() + self.exchange.retry_delay_ms;

@@ -162,7 +162,8 @@ impl Propagation {
             return;
         }
         let mut late_node = None;
-        while let Some((acknowledgement, late)) = self.own.pop(cx, outlets, self.is_connecting) {
+        let is_held = self.is_connecting || cx.members.awaiting_circuit().next().is_some();
+        while let Some((acknowledgement, late)) = self.own.pop(cx, outlets, is_held) {
             late_node = late_node.or(late);
             queues.topics_mut().set_propagated(acknowledgement.queue);
             if late.is_some() || acknowledgement.queue.is_transient() {

@@ -74,10 +74,7 @@ impl Lanes {
     fn can_pass_on(&self, cx: &Context, from: &Session, name: &QueueName) -> bool {
         let upstream = reply_session(cx, from, name).filter(|_| cx.may_use_temporary(&from.principal, name));
         let mut others = self.shared.outlets.sessions().filter_map(|other| reply_session(cx, other, name));
-        // A node asks the others only if it has no connection to the home.
-        let home = Temporary::parse(name.as_str()).map(|parts| parts.home);
-        let is_detour = |other: &Session| from.is_cluster() && other.is_cluster() && Some(other.peer()) == home;
-        upstream.is_some_and(|upstream| others.any(|other| relays(&other, &upstream) || is_detour(&other)))
+        upstream.is_some_and(|upstream| others.any(|other| relays(&other, &upstream)))
     }
 }
 

@@ -226,7 +226,7 @@ impl Station {
         if is_due { surplus } else { 0 }
     }
 
-    /// Returns whether a peer's demand is ignored, in favor of a shorter path, group order or an exclusive consumer.
+    /// Returns whether a peer's demand is ignored, in favor of a shorter path or an exclusive consumer.
     pub(super) fn is_bypassed(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
         let path = &pairing.remote.demand;
         let is_shorter = |p: &Pairing| {
@@ -235,14 +235,7 @@ impl Station {
                 && p.remote.demand.len() < path.len()
                 && covers(&p.remote.selectors, &pairing.remote.selectors)
         };
-        // Nothing is lent on the way round a broken link, so a group could overtake its messages at the far end.
-        let reorders_groups = || {
-            pairing.is_node()
-                && path.iter().all(|tag| env.cx.members.others.keys().any(|node| *tag == (*node).into()))
-                && env.queue().is_some_and(|queue| queue.has_groups())
-        };
-        path.len() > 1 && (self.pairings.iter().any(is_shorter) || reorders_groups())
-            || self.is_exclusive_elsewhere(env, pairing)
+        path.len() > 1 && self.pairings.iter().any(is_shorter) || self.is_exclusive_elsewhere(env, pairing)
     }
 
     /// Returns how long messages have had a reason to return to a peer, if they have one now.

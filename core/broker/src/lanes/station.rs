@@ -161,7 +161,6 @@ impl Station {
         }
         self.update_custody(env);
         if let Some(name) = self.name.clone() {
-            self.find_detours(env);
             self.send_with_leftovers(env, &name);
             let holds_drains = self.receive(env, &name);
             env.queues.watch(env.id, !self.pairings.is_empty() || self.custody.is_some(), holds_drains);

@@ -1,6 +1,6 @@
 //! The members of a cluster, and the messages of the services that span its nodes.
 
-use super::{Body, Due, SessionRef};
+use super::{Body, Due, PeerEvent, SessionRef};
 use bytes::Bytes;
 use packhorse_lane::wire::{ClusterFrame, Definition};
 use packhorse_model::{BrokerId, ShardId, SortedMap};
@@ -16,8 +16,6 @@ pub(crate) struct Members {
     pub(crate) others: SortedMap<BrokerId, Member>,
     /// This node has joined, and has caught up since its start. Before that, `others` and the catalog may be incomplete.
     pub(crate) is_complete: bool,
-    /// Pairs of nodes that are connected to this one, but not to each other.
-    pub(crate) broken_links: Vec<(BrokerId, BrokerId)>,
 }
 
 impl Members {
@@ -27,10 +25,10 @@ impl Members {
         member.and_then(|member| member.path).is_some_and(|path| path.session == session)
     }
 
-    /// Returns the nodes that are reached by way of `relay`.
-    pub(crate) fn reached_through(&self, relay: BrokerId) -> impl Iterator<Item = BrokerId> {
-        let via = |member: &Member| member.path?.relay.map(|(node, _)| node);
-        self.others.iter().filter(move |(_, member)| via(member) == Some(relay)).map(|(node, _)| *node)
+    /// Returns the nodes that calls reach through a relay, and to which a circuit is about to open.
+    pub(crate) fn awaiting_circuit(&self) -> impl Iterator<Item = BrokerId> {
+        let is_relayed = |member: &Member| member.path.is_some_and(|path| path.relay.is_some());
+        self.others.iter().filter(move |(_, member)| is_relayed(member)).map(|(node, _)| *node)
     }
 }
 
@@ -48,7 +46,7 @@ pub(crate) struct Member {
 /// The way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Path {
-    /// The session to the node itself, or to the relay.
+    /// The session to the node itself, which may be a circuit, or to the relay.
     pub(crate) session: SessionRef,
     /// The node in between, and its connection to the destination.
     pub(crate) relay: Option<(BrokerId, u64)>,
@@ -201,6 +199,7 @@ pub(crate) enum ClusterMail {
     Up(SessionRef, NodeSession),
     Down(SessionRef),
     Frame(SessionRef, ClusterFrame),
+    Circuit(SessionRef, PeerEvent),
     /// Records of a node's catalog, from the shared database.
     Stored(BrokerId, Vec<Definition>),
     Call(Call),

@@ -1,6 +1,6 @@
 //! Messages about other brokers: between the front end of a connection, the lanes of each shard, and the registry.
 
-use super::{Body, Due, LinkRef, LinkRole, LinksMail, Principal};
+use super::{Body, ClusterMail, Due, LinkRef, LinkRole, LinksMail, Principal, REGISTRY};
 use crate::command::{LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic};
 use crate::options::{Bridge, Cluster, HostPort, NetworkOptions};
 use bytes::Bytes;
@@ -9,7 +9,12 @@ use packhorse_model::{BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueNa
 use packhorse_store::OtherNode;
 use std::sync::Arc;
 
-/// Identifies a connection to another broker. A newer connection compares higher.
+/// How often a broker repeats `Ready` on each session.
+pub(crate) const HEARTBEAT_MS: u64 = 2_500;
+/// Circuits take their connection ids from here on. No socket gets that far.
+const FIRST_CIRCUIT: u64 = 1 << 63;
+
+/// Identifies a connection to another broker. Of two sockets or two circuits, the newer compares higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionRef {
     pub(crate) connection: ConnectionId,
@@ -17,8 +22,25 @@ pub(crate) struct SessionRef {
 }
 
 impl SessionRef {
-    /// Addresses an event to the connection's front end, which is on `self.shard`.
+    pub(crate) fn circuit(number: u64) -> SessionRef {
+        SessionRef { connection: ConnectionId(FIRST_CIRCUIT + number), shard: REGISTRY }
+    }
+
+    /// Returns whether the session runs through a third node instead of a socket.
+    pub(crate) fn is_circuit(self) -> bool {
+        self.connection.0 >= FIRST_CIRCUIT
+    }
+
+    /// Returns the connection that log lines refer to.
+    pub(crate) fn socket(self) -> Option<ConnectionId> {
+        (!self.is_circuit()).then_some(self.connection)
+    }
+
+    /// Addresses an event to the connection's front end or circuit, which is on `self.shard`.
     pub(crate) fn event(self, event: PeerEvent) -> Body {
+        if self.is_circuit() {
+            return ClusterMail::Circuit(self, event).into();
+        }
         Body::Links(LinksMail::Peer { connection: self.connection, event })
     }
 
@@ -290,7 +312,7 @@ pub(crate) struct Opened {
     pub(crate) session: SessionRef,
     pub(crate) dial: Option<u64>,
     pub(crate) principal: Principal,
-    /// The peer's network address and port.
+    /// The peer's network address and port. For a circuit, a phrase that names the relay.
     pub(crate) address: Arc<str>,
     /// The broker that has proved that it knows the cluster's secret.
     pub(crate) member: Option<BrokerId>,

@@ -83,10 +83,16 @@ impl Connection {
 
     pub(super) fn advertised_address(&self) -> Option<(String, u16)> {
         let (host, port) = self.hello.as_ref()?.address.as_ref()?;
+        if host.is_empty() && self.opened.session.is_circuit() {
+            return None;
+        }
         Some((if host.is_empty() { self.host() } else { host }.into(), *port))
     }
 
     pub(super) fn describe(&self) -> String {
+        if self.opened.session.is_circuit() {
+            return format!("broker \"{}\" {}", self.node(), self.opened.address);
+        }
         let peer = format!("broker \"{}\" at {}", self.node(), self.host());
         match self.terms.as_ref().and_then(|terms| terms.bridge.as_ref()) {
             Some(bridge) => format!("{peer} (bridge \"{bridge}\")"),
@@ -100,10 +106,14 @@ impl Connection {
         self.peer() == other.peer() && purpose(self) == purpose(other)
     }
 
-    /// Of duplicate connections, both sides keep the highest: the newest one that the lower broker id dialed.
-    pub(super) fn rank(&self, own: BrokerId) -> (bool, u64) {
+    /// Of duplicate connections, both sides keep the highest: the newest socket that the lower broker id dialed.
+    pub(super) fn rank(&self, own: BrokerId) -> (bool, bool, u64) {
         let serial = self.opened.dial.or(self.hello.as_ref().map(|hello| hello.serial));
-        (self.opened.dial.is_some() == (Some(own) < self.peer()), serial.unwrap_or(0))
+        (
+            !self.opened.session.is_circuit(),
+            self.opened.dial.is_some() == (Some(own) < self.peer()),
+            serial.unwrap_or(0),
+        )
     }
 
     pub(super) fn session(&self, peer: BrokerId) -> Arc<Session> {

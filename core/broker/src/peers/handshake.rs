@@ -43,10 +43,6 @@ pub(super) fn removed() -> Stall {
     Stall::new("node-removed", "the node was removed from the cluster, and can join again only with an empty store")
 }
 
-fn superseded() -> Stall {
-    Stall::new("closing", "another connection between the same brokers takes over")
-}
-
 impl Peers {
     pub(super) fn on_opened(&mut self, cx: &mut Context, opened: Opened) {
         let (session, is_plain) = (opened.session, opened.plain.is_some());
@@ -257,7 +253,7 @@ impl Peers {
             return Ok(());
         };
         if self.verify(cx, connection)?.is_some_and(|token| token != own_token) {
-            return Err(superseded());
+            return Err(Stall::superseded());
         }
         let (peer, before) = (hello.broker, self.known.get(&hello.broker));
         let user = connection.login().map(String::from).or_else(|| before?.user.clone());
@@ -274,7 +270,7 @@ impl Peers {
             known.bridge = Some((bridge.clone(), accepted.label.is_local));
         } else {
             known.cluster = cx.network.cluster.as_ref().map(|cluster| cluster.name.clone());
-            known.address = connection.advertised_address();
+            known.address = connection.advertised_address().or(known.address.filter(|_| session.is_circuit()));
         }
         self.supersede(cx, session)?;
         cx.storage.set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
@@ -289,11 +285,11 @@ impl Peers {
         let (new, own) = (&self.connections[&session], cx.storage.broker_id());
         let mut old = self.select(&|c| c.is_accepted() && c.incarnation() == new.incarnation() && c.duplicates(new));
         if old.iter().any(|other| self.connections[other].rank(own) > new.rank(own)) {
-            return Err(superseded());
+            return Err(Stall::superseded());
         }
         old.extend(self.rivals(session));
         if !old.is_empty() && !planted(Planted::AcceptOldEpoch) {
-            old.into_iter().for_each(|old| self.close(cx, old, superseded()));
+            old.into_iter().for_each(|old| self.close(cx, old, Stall::superseded()));
         }
         Ok(())
     }
@@ -310,7 +306,7 @@ impl Peers {
         }
         let peer = connection.describe();
         self.refusal.take_if(|(text, _)| text.starts_with(&peer));
-        cx.outbox.log(Level::Info, Some(session.connection), format!("connected to {peer}{guarantee}"));
+        cx.outbox.log(Level::Info, session.socket(), format!("connected to {peer}{guarantee}"));
         if let Some(node) = connection.opened.member {
             let KnownPeer { incarnation, own_token, peer_token, .. } = self.known[&node];
             let up =

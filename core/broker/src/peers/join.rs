@@ -132,7 +132,8 @@ impl Peers {
         let is_founder = seeds.first().is_none_or(|seed| *seed == Own) && all_seeds_are(&[Own, Answered, Unreachable]);
         if has_joined || is_founder || all_are_new || self.standings().any(|standing| standing == Standing::Joined) {
             let is_in_database = |node| cx.network.other_nodes.iter().any(|other| other.broker == node);
-            let is_awaited = |node| !is_in_database(node) && self.may_answer(node);
+            let is_relayed = |node| cx.members.awaiting_circuit().any(|other| other == node);
+            let is_awaited = |node| !is_in_database(node) && (self.may_answer(node) || is_relayed(node));
             let is_waiting =
                 waited_ms < WAIT_MS && (!cx.catalog.was_in_force() || self.known_members(cluster).any(is_awaited));
             return if is_waiting { (Routing::Deferred, Standing::Searching) } else { Default::default() };

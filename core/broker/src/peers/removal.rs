@@ -170,8 +170,10 @@ impl Peers {
             return None;
         }
         let mut involved = report.peers.iter().filter(|peer| peer.state == LinkState::Up || peer.traffic.lanes > 0);
-        let stall =
-            involved.find_map(|peer| Some(format!("node {:?}: {}", peer.node.as_ref()?, peer.stall.as_ref()?.text)));
+        let stall = involved.find_map(|peer| {
+            let stall = peer.stall.as_ref().filter(|stall| stall.code != super::reports::RELAYED)?;
+            Some(format!("node {:?}: {}", peer.node.as_ref()?, stall.text))
+        });
         let otherwise = "they are moving, or wait for a prepared transaction, a paused queue or a lost peer; see \
                          `packhorse tx list` and `packhorse lane list`";
         let cause = report.drain_obstacle.or(stall).unwrap_or_else(|| otherwise.into());

@@ -7,11 +7,13 @@ use crate::command::{Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::options::{Bridge, BridgeProtocol};
-use packhorse_model::{SortedMap, sort_by};
+use packhorse_model::{BrokerId, SortedMap, sort_by};
 use std::sync::Arc;
 
 /// How long the alarm about a refused peer outlasts its latest attempt.
 const REFUSAL_ALARM_MS: u64 = 30_000;
+/// The code of a node that is connected through a third one. Its messages move all the same.
+pub(super) const RELAYED: &str = "relayed";
 
 impl Peers {
     pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
@@ -110,7 +112,8 @@ impl Peers {
         let mut peers = self.nodes(cx);
         for peer in &mut peers {
             let (traffic, stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
-            (peer.traffic, peer.stall) = (traffic, peer.stall.take().or(stall));
+            let detour = peer.stall.take_if(|own| own.code == RELAYED);
+            (peer.traffic, peer.stall) = (traffic, peer.stall.take().or(stall).or(detour));
         }
         let cluster = cx.network.cluster.as_ref();
         ClusterReport {
@@ -138,6 +141,7 @@ impl Peers {
             let dial = address.clone().and_then(|address| self.dials.get(&DialKey::Node(address)));
             let (state, stall) = self.state(dial, &|connection| connection.opened.member == broker);
             let stall = stall.or((state != LinkState::Up).then(|| Stall::new("disconnected", "it is not connected")));
+            let stall = stall.or_else(|| self.detour(id, dial));
             nodes.push(PeerReport {
                 node: Some(known.node.clone()),
                 broker,
@@ -158,6 +162,14 @@ impl Peers {
             }
         }
         nodes
+    }
+
+    /// Explains why a node is connected through a third one, if it is.
+    fn detour(&self, node: BrokerId, dial: Option<&Dial>) -> Option<Stall> {
+        let up = self.connections.values().find(|c| c.stage == Stage::Up && c.opened.member == Some(node))?;
+        let why = dial.and_then(|dial| dial.stall.as_ref()).map_or("it is not connected", |stall| &stall.text);
+        let text = || format!("messages go {}, because the direct link is down: {why}", up.opened.address);
+        up.opened.session.is_circuit().then(|| Stall::new(RELAYED, text()))
     }
 
     pub(crate) fn alarms(&self, cx: &Context) -> Vec<Alarm> {

@@ -56,10 +56,10 @@ fn a_new_owner_begins_with_the_oldest_unacknowledged_message() {
 
 #[test]
 fn waiting_is_bounded_while_there_is_no_fault() {
-    for (at, only_new, expected) in [(120, false, ""), (121, false, "waiting waiting"), (121, true, "")] {
+    for (at, expected) in [(120, ""), (121, "waiting waiting")] {
         let found = kinds(None, |oracle| {
             oracle.deliver(0, 2, 99);
-            oracle.begin_calm(100, 20, only_new);
+            oracle.begin_calm(100, 20);
             oracle.deliver(1, 2, at);
             oracle.end_calm(at);
         });

@@ -1,4 +1,4 @@
-//! The frames that make a cluster one broker, from version 5 on: calls between nodes, and the catalog.
+//! The frames that make a cluster one broker, from version 5 on: calls, the catalog and circuits.
 
 use crate::{wire_enum, wire_struct};
 use alloc::string::String;
@@ -25,6 +25,22 @@ wire_enum! {
         7 => Relay,
         /// Answers `Relay`.
         8 => Relayed,
+        /// Asks the receiver to pass a segment on over its connection with this number.
+        9 => Forward { connection: u64, circuit: u64, segment: Segment },
+        /// A segment that the sender has got over its connection with this number.
+        10 => Forwarded { connection: u64, circuit: u64, segment: Segment },
+    }
+}
+
+wire_enum! {
+    /// A part of a session that runs through a third node.
+    pub enum Segment {
+        /// Begins the session.
+        1 => Open,
+        /// The next bytes of its stream of frames.
+        2 => Data(bytes: Bytes),
+        /// Ends it, with a stall code and an explanation.
+        3 => Close { code: String, text: String },
     }
 }
 

@@ -147,6 +147,25 @@ fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
 }
 
 #[test]
+fn circuits_and_duplicate_ids_keep_the_encoding_of_version_5() {
+    use packhorse_lane::wire::{ClusterFrame, Segment};
+    let fixture = &include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-5-circuits")[..];
+    let close = Segment::Close { code: "closing".into(), text: "why".into() };
+    let frames = [
+        ClusterFrame::Forward { connection: 1, circuit: 2, segment: Segment::Open },
+        ClusterFrame::Forwarded { connection: 3, circuit: 2, segment: Segment::Data("p".into()) },
+        ClusterFrame::Forward { connection: 1, circuit: 2, segment: close },
+    ];
+    let frames = frames.into_iter().map(|frame| Frame::Control(Control::Cluster(Box::new(frame))));
+    let (mut written, mut stream) = (Vec::new(), fixture);
+    for frame in frames.chain([Frame::DuplicateIds { target: QueueId(4), ids: vec![([5; 16], 6)] }]) {
+        frame.write(&mut written);
+        assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
+    }
+    assert_eq!(written, fixture);
+}
+
+#[test]
 fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
     assert!(matches!(Frame::read(&mut &[0, 0, 0, 3, 2, 9, 9][..]), Ok(Some((Frame::Ready, _)))));
     assert_eq!(Frame::read(&mut &[0, 0, 0, 3, 2][..]), Ok(None));

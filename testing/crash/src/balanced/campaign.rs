@@ -173,7 +173,7 @@ impl Campaign<'_> {
         let checks = || cluster.clients.with(|clients| clients.books.cluster.oracle.checks());
         cluster.await_mesh();
         let before = checks();
-        cluster.clients.with(move |clients| clients.books.cluster.oracle.begin_calm(now_us(), limit_us, false));
+        cluster.clients.with(move |clients| clients.books.cluster.oracle.begin_calm(now_us(), limit_us));
         pause(Duration::from_micros(WAIT_LIMIT_US * 3 / 2));
         cluster.until("every kind of visitor to make progress", || {
             Rule::ALL.iter().all(|rule| rule.count(checks()) > rule.count(before))

@@ -199,13 +199,13 @@ impl Director {
     }
 
     fn begin_calm(&mut self, world: &mut World) -> Stage {
-        // New messages must go round a broken link. Those that were in transit on it wait until it is repaired.
+        // Messages must go round a broken link, including those that were in transit on it.
         let breaks_link = self.has_operators && world.hosts.len() > 2 && self.draw.chance(20);
         if breaks_link {
             self.separate(world, 1, CALM_US);
         }
         let oracle = &mut world.books.cluster.oracle;
-        oracle.begin_calm(world.now_us, WAIT_LIMIT_US, breaks_link);
+        oracle.begin_calm(world.now_us, WAIT_LIMIT_US);
         Stage::Calm(self.rule.count(oracle.checks()))
     }
 
@@ -319,6 +319,7 @@ fn is_meshed(world: &mut World) -> bool {
     let count = world.hosts.iter().filter(|host| host.setup.joins_at_us <= world.now_us).count();
     (0..count).all(|host| {
         let peers = status(world, host).map(|report| report.peers).unwrap_or_default();
-        peers.iter().filter(|peer| peer.state == LinkState::Up).count() + 1 == count && is_ready(world, host)
+        let direct = peers.iter().filter(|peer| peer.stall.as_ref().is_none_or(|stall| stall.code != "relayed"));
+        direct.filter(|peer| peer.state == LinkState::Up).count() + 1 == count && is_ready(world, host)
     })
 }

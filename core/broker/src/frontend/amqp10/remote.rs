@@ -154,11 +154,9 @@ pub(super) fn lost(text: impl Into<String>) -> Stall {
 fn closed_by_peer(error: Option<&codec::Error<'_>>) -> Stall {
     let Some(error) = error else { return lost("the peer closed the connection") };
     let own = error.description.filter(|_| error.condition == PEER_CLOSED).and_then(|text| text.split_once(": "));
-    let (code, text) = match own {
-        Some((code, text)) => (code, text.chars().take(1000).collect()),
-        None if error.condition == "amqp:unauthorized-access" => ("login-refused", describe(error)),
-        None => ("", describe(error)),
-    };
-    let code = Stall::REFUSALS.into_iter().chain(["closing"]).find(|known| *known == code);
-    Stall::new(code.unwrap_or("connection-lost"), format!("{}{text}", Stall::BY_PEER))
+    match own {
+        Some((code, text)) => Stall::by_peer(code, text),
+        None if error.condition == "amqp:unauthorized-access" => Stall::by_peer("login-refused", &describe(error)),
+        None => Stall::by_peer("", &describe(error)),
+    }
 }

@@ -5,6 +5,7 @@
 use super::remote::lost;
 use crate::command::Stall;
 use crate::links::Broker;
+use crate::mail::HEARTBEAT_MS;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{Attach, AttachTarget, Role, SenderSettleMode, Source, Target};
 use packhorse_amqp10::engine::{AttachEvent, Connection, Event, LinkId, LinkReply, Misuse, Piece, SendParams};
@@ -21,7 +22,6 @@ const DELIVERY_BYTES: usize = 64 << 10;
 const OVERHEAD_BYTES: usize = 128;
 /// Lanes limit their bytes in flight, so only a peer that confirms without reading gets this far.
 const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
-const HEARTBEAT_MS: u64 = 2_500;
 const SILENCE_MS: u64 = 10_000;
 
 pub(super) fn misused(misuse: Misuse) -> Stall {

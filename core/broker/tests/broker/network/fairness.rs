@@ -3,7 +3,7 @@
 use super::{A, B, C, fresh, send};
 use crate::matching::{select, tagged};
 use crate::timers::delayed;
-use crate::world::{Mesh, meshes};
+use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{Command, NetworkCommand};
 
 pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
@@ -60,7 +60,48 @@ fn messages_go_round_a_broken_link() {
         mesh.cut(C);
         mesh[A].fill("q", 0..20);
         assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..20));
-        assert_eq!([A, B, C].map(|node| mesh.cluster(node).traffic.sent_total), [20, 20, 0]);
+        assert_eq!([A, B, C].map(|node| mesh.cluster(node).traffic.sent_total), [20, 0, 0]);
+        let peer = mesh.cluster(A).peers.remove(1);
+        assert_eq!((peer.stall.unwrap().code, mesh[A].alarms()), ("relayed", vec!["peer-down"]));
+        mesh.separated.clear();
+        mesh.pass(5_000);
+        assert_eq!((mesh[A].alarms(), mesh[C].alarms()), (vec![], vec![]));
+    });
+}
+
+#[test]
+fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_relay_crashes() {
+    for (address, turns) in ["q", "topic://t"].into_iter().flat_map(|it| [(it, 3), (it, 6), (it, 9)]) {
+        clusters(|mesh| {
+            let c = mesh[C].client("consumer");
+            let r = mesh[C][c].receiver(address, 100);
+            mesh.pass(500);
+            let faults: [fn(&mut Mesh); 4] =
+                [|it| it.separate([A, C]), |it| it.crash(B), |it| it.separated.clear(), |it| _ = it.pass(4_000)];
+            for (first, fault) in (0..).step_by(4).zip(faults) {
+                send(mesh, A, address, [Msg::new(first), Msg::new(first + 1).length(300_000)]);
+                (0..turns).for_each(|_| _ = mesh.turn());
+                fault(mesh);
+                mesh[A].fill(address, first + 2..first + 4);
+                mesh.pass(1_000);
+                assert_eq!(mesh[C][c].numbers(r), Vec::from_iter(0..first + 4), "{address} {turns}");
+                mesh[C][c].accept_all(r);
+            }
+        });
+    }
+}
+
+#[test]
+fn messages_pass_along_a_chain_of_nodes() {
+    meshes(4, |mesh| {
+        (0..4).for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(1_000);
+        [[A, C], [A, 3], [B, 3]].into_iter().for_each(|pair| mesh.separate(pair));
+        send(mesh, A, "q", [Msg::new(0), Msg::new(1).length(2_000_000), Msg::new(2)]);
+        assert_eq!(mesh.consume(3, "q", 2_000), fresh(0..3));
+        mesh.separate([B, C]);
+        mesh[A].fill("q", 3..4);
+        assert_eq!((mesh.consume(3, "q", 2_000), mesh.consume(B, "q", 500)), (vec![], fresh([3])));
     });
 }
 

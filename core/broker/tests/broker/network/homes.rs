@@ -90,6 +90,24 @@ fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order()
 }
 
 #[test]
+fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
+    for (home, address) in [("", "q"), ("a", "q"), ("c", "q"), ("", EXCLUSIVE), ("a", EXCLUSIVE)] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", home)]);
+            let owner = Consumer::new(mesh, C, address, 10);
+            send(mesh, A, "q", (0..5).map(|n| grouped(n, "g")));
+            mesh.pass(500);
+            mesh.separate([A, C]);
+            send(mesh, A, "q", (5..15).map(|n| grouped(n, "g")));
+            mesh.pass(1_000);
+            assert_eq!(owner.numbers(mesh), Vec::from_iter(0..10), "{home} {address}");
+            mesh[C][owner.c].close();
+            assert_eq!(mesh.consume(B, address, 2_000), fresh(0..15), "{home} {address}");
+        });
+    }
+}
+
+#[test]
 fn a_partition_makes_no_second_owner() {
     clusters(|mesh| {
         declare(mesh, &[]);

@@ -97,7 +97,7 @@ impl Mesh {
     fn connect(&mut self, from: usize, token: u64, to: &HostPort) {
         let is_reachable = |node: &usize| {
             ![from, *node].iter().any(|end| self.isolated.contains(end))
-                && !self.separated.iter().any(|pair| pair.contains(&from) && pair.contains(node))
+                && !self.separated.iter().any(|pair| [[from, *node], [*node, from]].contains(pair))
         };
         let Some(to) = (0..self.nodes.len()).find(|node| address(*node) == *to).filter(is_reachable) else {
             return self[from].feeds[0].push_back(Feed::ConnectFailed(token));
@@ -153,6 +153,14 @@ impl Mesh {
             self.nodes[end].cut_pipe(pipe, Lost::Eof);
         }
         self.muted.retain(|muted| *muted != node);
+    }
+
+    /// Breaks the link between two nodes, and keeps it down.
+    pub(crate) fn separate(&mut self, pair: [usize; 2]) {
+        self.separated.push(pair);
+        for (end, pipe) in self.wires.extract_if(.., |wire| wire.iter().all(|(end, _)| pair.contains(end))).flatten() {
+            self.nodes[end].cut_pipe(pipe, Lost::Eof);
+        }
     }
 
     pub(crate) fn crash(&mut self, node: usize) {
