@@ -1,5 +1,6 @@
 //! The host of a lane's [`Target`]: stores what arrives, and tells the source what it may send.
 
+use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::passage::Intake;
 use super::transit::localize;
@@ -11,7 +12,10 @@ use bytes::Bytes;
 use packhorse_lane::wire::{Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage};
 use packhorse_lane::wire::{ToSource, Transfer, Wire};
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
-use packhorse_model::{DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, planted};
+use packhorse_model::{
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, Sequence, planted,
+};
+use packhorse_queue::entry::State;
 use packhorse_queue::{Arrival, Arrived, Enqueue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
@@ -141,8 +145,14 @@ impl Incoming {
         }
     }
 
-    /// `via` is the pairing that the frame came over, if that may deliver to the queue.
-    pub(super) fn on_transfer(&mut self, env: &mut Env<'_>, mut transfer: Transfer<'_>, via: Option<&Pairing>) {
+    /// `via` is the pairing that the frame came over, if that may deliver to the queue. `outgoing` are the queue's lanes.
+    pub(super) fn on_transfer(
+        &mut self,
+        env: &mut Env<'_>,
+        mut transfer: Transfer<'_>,
+        via: Option<&Pairing>,
+        outgoing: &[Outgoing],
+    ) {
         if transfer.epoch < self.target.epoch() && planted(Planted::AcceptOldEpoch) {
             (transfer.epoch, transfer.number) = (self.target.epoch(), self.target.floor());
         }
@@ -166,6 +176,12 @@ impl Incoming {
             let is_home = Route::decode(transfer.route).is_ok_and(|route| route.is_home(env.broker(), env.id));
             self.route = (Bytes::copy_from_slice(transfer.route), is_home);
         }
+        // If the occupant is this very message, its confirm frees the position.
+        let expects_confirm =
+            |lane: &Outgoing| lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some();
+        if self.occupant(env, transfer.home_sequence) == Some(State::Moving) && outgoing.iter().any(expects_confirm) {
+            return self.refuse(env, MessageRefusal::Busy);
+        }
         if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
             transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
         }
@@ -178,6 +194,12 @@ impl Incoming {
         let transfer = Transfer { route: &[], group: None, content: &[], ..transfer };
         let file = env.cx.storage.large().create(env.id);
         self.upload = Some(Box::new(Upload { file, transfer, length, received: 0, written: 0, is_checked, id: None }));
+    }
+
+    /// Returns the state of the entry at the position of a returning message. Neither may replace the other, because a
+    /// broker that was restored from a backup gives positions away again.
+    fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
+        if self.route.1 { Some(env.queue()?.entry(sequence)?.state) } else { None }
     }
 
     fn check(&self, env: &Env<'_>, transfer: &Transfer<'_>, via: Option<&Pairing>) -> Option<MessageRefusal> {
@@ -205,23 +227,26 @@ impl Incoming {
     /// The queue must exist, and the target must expect the message.
     fn store(&mut self, env: &mut Env<'_>, payload: Payload<'_>, transfer: Transfer<'_>, id: Option<DuplicateId>) {
         let Transfer { epoch, number, head, deliveries, attempts, home_sequence, overlay, .. } = transfer;
-        let (head, file) = (head.for_queue(env.id), payload.file());
+        let head = head.for_queue(env.id);
         if id.is_some_and(|id| env.queues.publisher().is_repeated(env.cx, env.id, id, head.persistent())) {
             env.cx.storage.discard(&payload);
             env.write(self.id, LaneOp::Arrive { epoch, floor: number.saturating_add(1), origins: Vec::new() });
             return self.target.arrive();
         }
         let (content, stored) = env.cx.storage.keep(payload, head.persistent());
-        let (message, home) = (Enqueue { head, content, stored, overlay }, self.route.1);
+        let message = Enqueue { head, content, stored, overlay };
+        let occupant = self.occupant(env, home_sequence);
+        let home = self.route.1 && occupant.is_none();
+        // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
+        let deliveries = deliveries.saturating_add(occupant.is_some_and(|state| state != State::Moving).into());
         let origin = Origin { route: self.route.0.clone(), sequence: home_sequence };
         let arrival = Arrival { lane: self.id, epoch, number, message, deliveries, attempts, origin, home };
-        match (env.queues.change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn)), file) {
-            (Some(Arrived::Stored(sequence)), _) if stored.is_none() => {
+        match env.queues.change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn)) {
+            Some(Arrived::Stored(sequence)) if stored.is_none() => {
                 env.cx.storage.register_volatile(content, head.level(), EntryKey { queue: env.id, sequence })
             }
-            (Some(Arrived::Duplicate), Some(file)) => env.cx.storage.large().abort(file),
-            (Some(_), _) => {}
-            (None, _) => unreachable!("a deleted queue refuses messages"),
+            Some(_) => {}
+            None => unreachable!("a deleted queue refuses messages"),
         }
         self.target.arrive();
         match self.unflushed.back_mut() {

@@ -185,7 +185,9 @@ impl Station {
         let id = LaneId { queue: env.id, role: LaneRole::Target, peer: from.peer(), peer_queue: source };
         let via = self.pairings.iter().find(|pairing| pairing.session.id == from.id && pairing.may_receive);
         match (self.incoming.iter().position(|lane| lane.id == id), body, &self.name) {
-            (Some(at), ToTarget::Transfer(transfer), _) => self.incoming[at].on_transfer(env, transfer, via),
+            (Some(at), ToTarget::Transfer(transfer), _) => {
+                self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
+            }
             (Some(at), ToTarget::Chunk { epoch, number, bytes }, _) => {
                 self.incoming[at].on_chunk(env, epoch, number, bytes, via)
             }

@@ -2,8 +2,8 @@
 
 use super::{A, B, C, fresh};
 use crate::permissions::users;
-use crate::world::{Mesh, mesh, meshes};
-use packhorse_broker::{BridgeProtocol, NetworkCommand, NetworkReply, Secret};
+use crate::world::{Mesh, address, mesh, meshes};
+use packhorse_broker::{Bridge, BridgeProtocol, Command, NetworkCommand, NetworkReply, Secret};
 use packhorse_model::BrokerId;
 use packhorse_sasl::scram::Verifier;
 use packhorse_store::Memory;
@@ -117,6 +117,35 @@ fn a_backup_from_an_earlier_run_is_refused() {
         mesh.crash(A);
         mesh.start_on(A, backup);
         assert_eq!(mesh.stall(A), Some("forked-or-restored"));
+    });
+}
+
+#[test]
+fn after_a_restore_a_returning_message_does_not_replace_one_that_looks_the_same() {
+    meshes(3, |mesh| {
+        mesh[A].fill("q", 0..1);
+        assert_eq!(mesh[A].take("q"), fresh([0]));
+        let [first, second] = [(); 2].map(|()| mesh.snapshot(A, A));
+        mesh.start_on(A, first);
+        mesh.bridge(A, B, |_| {});
+        mesh[A].fill("q", 1..2);
+        assert_eq!(mesh.depths("q"), [0, 1, 0]);
+        // No time has passed, so message 2 gets the position, size and age of message 1.
+        mesh.start_on(A, second);
+        mesh[A].fill("q", 2..3);
+        abandon(mesh, B, "a").unwrap();
+        let mut bridge = Bridge::new("c", address(C));
+        bridge.include = vec!["q".into()];
+        mesh[A].command(0, Command::Network(NetworkCommand::BridgePut(Box::new(bridge))));
+        assert!((0..1_000).any(|_| (mesh.turn(), mesh[A].queue("q").counters.moving == 1).1));
+        mesh.separate([A, C]);
+        let c = mesh[A].client("consumer");
+        let r = mesh[A][c].receiver("q", 9);
+        mesh.bridge(B, A, |_| {});
+        mesh.pass(3_000);
+        abandon(mesh, A, "c").unwrap();
+        mesh.pass(10_000);
+        assert_eq!(mesh[A][c].numbers(r), [1, 2]);
     });
 }
 
