@@ -57,6 +57,8 @@ wire_enum! {
         7 => Topic(frame: TopicFrame),
         /// From a queue to its namesake on another node, since [`CATALOG_VERSION`].
         8 => Custody { source: QueueId, target: QueueId, report: CustodyReport },
+        /// From a queue's former home to the present one: duplicate ids with their ages in milliseconds, the oldest first.
+        9 => DuplicateIds { target: QueueId, ids: Vec<([u8; 16], u64)> },
     }
 }
 

@@ -8,10 +8,10 @@ mod producers;
 pub use ids::IdBounds;
 pub use producers::Known;
 
-use crate::footprint::Empty;
+use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
 use ids::Ids;
-use packhorse_model::{Identity, IdentityKey, Numbered, ProducerId, QueueId, SortedMap, TxnId};
+use packhorse_model::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId, QueueId, SortedMap, TxnId};
 use packhorse_store::{Op, RecoveredProducer, Ticket};
 use producers::Producers;
 
@@ -28,6 +28,25 @@ pub(crate) struct Duplicates {
 impl Empty for Duplicates {
     const EMPTY: &'static Duplicates =
         &Duplicates { producers: Producers::NONE, ids: Ids::NONE, ids_stored_by: Ticket(0), claims: SortedMap::new() };
+}
+
+/// A queue's duplicate ids, for moving them to another broker. Ages are in milliseconds.
+#[derive(Debug)]
+pub struct KnownIds<'a>(pub(crate) QueueId, pub(crate) &'a mut Lazy<Duplicates>);
+
+impl KnownIds<'_> {
+    /// Returns the ids with their ages at this broker time, the oldest first.
+    pub fn export(&self, now_ms: u64) -> impl Iterator<Item = (DuplicateId, u64)> {
+        self.1.ids.iter().map(move |(id, at_ms)| (id, now_ms.saturating_sub(at_ms)))
+    }
+
+    /// Stores an id for the rest of its retention time, unless it is known or a transaction claims it.
+    pub fn import(&mut self, id: DuplicateId, age_ms: u64, turn: &mut Turn<'_>) {
+        if age_ms < self.1.ids.bounds().keep_ms && self.1.look_up(&Identity::Id(id), None, turn.broker_ms) == Known::New
+        {
+            self.1.store_id(self.0, id, turn.broker_ms.saturating_sub(age_ms), turn);
+        }
+    }
 }
 
 impl Duplicates {
@@ -81,13 +100,16 @@ impl Duplicates {
                 self.producers.set_taken(producer, turn.ticket);
                 turn.batch.push(Op::Producer { queue, producer, floor, stored: Some(number), at_ms });
             }
-            Identity::Id(id) => {
-                self.ids.take(*id, at_ms);
-                if persistent && self.ids.bounds().max > 0 {
-                    self.ids_stored_by = turn.ticket;
-                    turn.batch.push(Op::DuplicateId { queue, id: *id, at_ms });
-                }
-            }
+            Identity::Id(id) if persistent => self.store_id(queue, *id, at_ms, turn),
+            Identity::Id(id) => self.ids.take(*id, at_ms),
+        }
+    }
+
+    fn store_id(&mut self, queue: QueueId, id: DuplicateId, at_ms: u64, turn: &mut Turn<'_>) {
+        self.ids.take(id, at_ms);
+        if self.ids.bounds().max > 0 {
+            self.ids_stored_by = turn.ticket;
+            turn.batch.push(Op::DuplicateId { queue, id, at_ms });
         }
     }
 

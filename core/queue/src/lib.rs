@@ -51,7 +51,7 @@ mod transactions;
 pub use consumers::ConsumerId;
 pub use counts::Stats;
 pub use discard::{DiscardReason, Discards};
-pub use duplicates::{IdBounds, Known};
+pub use duplicates::{IdBounds, Known, KnownIds};
 pub use entries::Entries;
 pub use footprint::{Empty, Lazy};
 pub use indexed::IndexedEntries;

@@ -108,6 +108,12 @@ impl Deref for Queue {
     }
 }
 
+impl<'a> From<&'a mut Queue> for crate::KnownIds<'a> {
+    fn from(queue: &'a mut Queue) -> Self {
+        Self(queue.entries.id(), &mut queue.duplicates)
+    }
+}
+
 impl DerefMut for Queue {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut IndexedEntries {

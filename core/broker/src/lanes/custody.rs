@@ -6,6 +6,7 @@
 
 mod alarms;
 mod borrowing;
+pub(super) mod duplicate_ids;
 mod home;
 mod loans;
 
@@ -32,6 +33,8 @@ pub(super) struct Custody {
     next_request: (u64, u64),
     /// Since the queue was last empty, it has had messages that may have passed a home already.
     may_repeat: bool,
+    /// This node has been the home, and has not passed on the duplicate ids.
+    owes_ids: bool,
 }
 
 #[derive(Debug, Default)]
@@ -158,13 +161,17 @@ impl Custody {
         if let Role::Home(home) = &mut self.role
             && let Some(successor) = home.serve(visit, &self.loans, &mut self.debts, report)
         {
-            self.yield_to(visit, successor.node());
+            let successor = successor.node();
+            // If they can leave now, the ids are there before the messages that other nodes have been holding.
+            self.owes_ids = successor.is_some_and(|node| !duplicate_ids::try_export(visit, node));
+            self.yield_to(visit, successor);
         }
         match &mut self.role {
             Role::Home(_) => {}
             &mut Role::Satellite { home, ref mut is_exclusive } => {
                 visit.follow(home, is_exclusive);
                 self.debts.repay(visit, Some(home));
+                self.owes_ids = self.owes_ids && !duplicate_ids::try_export(visit, home);
                 if visit.has_left(home) {
                     self.request_home(visit);
                 }

@@ -1,5 +1,6 @@
 //! Splits a peer's stream into frames on the connection's shard, and takes each to the shard that it is for.
 
+use super::custody::duplicate_ids;
 use super::topics::SUBSCRIPTION_ADVERT;
 use super::transit::{Transit, aged};
 use super::{Host, Lanes, replies};
@@ -147,6 +148,10 @@ impl Lanes {
             Frame::Custody { source, target, report } => {
                 self.at(host, target, |station, env| station.on_report(env, from.id, source, report))
             }
+            Frame::DuplicateIds { target, ids } if from.is_cluster() => {
+                self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
+            }
+            Frame::DuplicateIds { .. } => {}
             Frame::Refresh => {
                 let pairings = self.stations.values_mut().filter_map(|station| station.pairing(from.id));
                 pairings.for_each(|pairing| pairing.refresh());
@@ -198,6 +203,7 @@ impl Lanes {
 fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
     match frame {
         Frame::ToTarget { target: queue, .. }
+        | Frame::DuplicateIds { target: queue, .. }
         | Frame::Custody { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert { kind: replies::ADVERT_KIND, name, .. }) if name.is_temporary() => {

@@ -102,6 +102,13 @@ impl Publisher<'_> {
         false
     }
 
+    /// Makes room for an id that a queue takes over from another node.
+    pub(crate) fn admit_id(&mut self, cx: &Context, queue: QueueId) {
+        if let Some(slot) = self.driver.slots.find(queue) {
+            self.id_budget.enforce(cx, &mut self.driver.slots, slot);
+        }
+    }
+
     /// Returns whether the message passes duplicate detection. If not, it has been answered.
     #[inline]
     pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {

@@ -70,6 +70,11 @@ impl Ids {
         self.known.len()
     }
 
+    /// Returns the ids with their broker times in milliseconds, the oldest first.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (DuplicateId, u64)> {
+        self.by_age.iter().map(|((at_ms, _), id)| (*id, *at_ms))
+    }
+
     /// The older half is not known any more.
     pub(crate) fn forget_half(&mut self) {
         self.keep(self.known.len() / 2);

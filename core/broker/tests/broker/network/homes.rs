@@ -214,6 +214,30 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
 }
 
 #[test]
+fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
+    for turns in (0..40).step_by(8) {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            send(mesh, A, "q", [identified(0, "consumed")]);
+            assert_eq!(mesh.consume(A, "q", 1_500), fresh([0]));
+            send(mesh, A, "q", [identified(1, "waiting")]);
+            mesh[A].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
+            (0..turns).for_each(|_| _ = mesh.turn());
+            send(mesh, A, "q", [identified(2, "late")]);
+            mesh.pass(1_000);
+            assert!(mesh.cluster(A).drained);
+            isolate(mesh, A);
+            mesh.crash(B);
+            for node in [B, C] {
+                send(mesh, node, "q", ["consumed", "waiting", "late"].map(|id| identified(9, id)));
+            }
+            send(mesh, C, "q", [identified(3, "new")]);
+            assert_eq!(Vec::from_iter(mesh.consume(C, "q", 3_000).iter().map(|got| got.0)), [1, 2, 3], "{turns}");
+        });
+    }
+}
+
+#[test]
 fn a_full_home_takes_its_messages_back() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")]);
