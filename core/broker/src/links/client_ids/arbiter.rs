@@ -18,18 +18,24 @@ const MINORITY_WAIT_MS: u64 = 3_000;
 /// How long a generated id waits for the node that had it before.
 const GENERATED_WAIT_MS: u64 = 1_000;
 const CALL_TIMEOUT_MS: u64 = 30_000;
+const RENEW_MS: u64 = 500;
+const STALE_ROUND_MS: u64 = 2_000;
 const RESEND_MS: u64 = 1_000;
 const TENURES_PER_CALL: usize = 512;
 
 /// The token of all calls but claims, and of the timer that repairs their loss. A claim's token is its stamp.
 const UPDATE: u64 = 0;
 const FENCE: u64 = 1;
+/// The token of the timer for renewals. Their calls add the monotonic time to it.
+const RENEW: u64 = 3 << 62;
 
 /// A claim that has won on this node and waits for the others.
 #[derive(Debug, Default)]
 struct Candidate {
     id: Arc<str>,
     since_ms: u64,
+    /// When the current round began.
+    asked_ms: u64,
     /// The unanswered calls of the current round.
     awaited: usize,
     /// The current round cannot succeed.
@@ -45,6 +51,7 @@ pub(super) struct Arbiter {
     /// Nodes that may have missed an update.
     outdated: SortedSet<BrokerId>,
     last_stamp: u64,
+    is_renewing: bool,
     has_alarm: bool,
 }
 
@@ -53,6 +60,11 @@ fn is_generated(id: &str) -> bool {
     let parts = id.strip_prefix("ID:").and_then(|rest| rest.rsplit_once(':'));
     id.starts_with('\0')
         || parts.is_some_and(|(unique, count)| unique.matches('-').count() >= 3 && count.parse::<u64>().is_ok())
+}
+
+/// Returns the holders that must close before a majority without this node grants their ids.
+fn leased(table: &Table) -> impl Iterator<Item = &Rivals> {
+    table.iter().filter(|(id, it)| it.is_granted() && it.is_exclusive() && !is_generated(id)).map(|(_, rivals)| rivals)
 }
 
 fn call(cx: &mut Context, node: BrokerId, token: u64, request: &Request) {
@@ -119,7 +131,7 @@ impl Arbiter {
         if asks_all && !self.nodes.has_quorum(now_ms) || is_chosen && self.nodes.is_reserved(id, now_ms) {
             return;
         }
-        candidate.must_repeat = false;
+        (candidate.must_repeat, candidate.asked_ms) = (false, now_ms);
         for node in self.nodes.reachable().filter(|node| asks_all || self.nodes.has(*node, id)) {
             call(cx, node, rivals.stamp, &Request::Claim(rivals.tenure(id)));
             candidate.awaited += 1;
@@ -135,6 +147,21 @@ impl Arbiter {
         if rivals.is_exclusive() && is_generated(id) {
             let hold = Request::Hold(vec![rivals.tenure(id)]);
             self.nodes.reachable().for_each(|node| call(cx, node, UPDATE, &hold));
+        } else if rivals.is_exclusive() && !std::mem::replace(&mut self.is_renewing, true) {
+            cx.set_timer(Service::ClientIds, RENEW, Some(cx.now.mono_ms() + RENEW_MS));
+        }
+    }
+
+    /// Asks the other nodes to extend the lease of this node's holders, or closes those if it has run out.
+    fn renew(&mut self, cx: &mut Context, table: &Table) {
+        let (now_ms, end_ms) = (cx.now.mono_ms(), self.nodes.lease_end_ms());
+        let has_ended = end_ms.is_some_and(|end_ms| end_ms <= now_ms);
+        self.is_renewing = !has_ended && !self.nodes.is_empty() && leased(table).next().is_some();
+        if has_ended {
+            leased(table).for_each(|rivals| self.turn_away(cx, rivals));
+        } else if self.is_renewing {
+            self.nodes.reachable().for_each(|node| call(cx, node, RENEW + now_ms, &Request::Renew));
+            cx.set_timer(Service::ClientIds, RENEW, Some(end_ms.unwrap_or(u64::MAX).min(now_ms + RENEW_MS)));
         }
     }
 
@@ -162,15 +189,16 @@ impl Arbiter {
                 self.outdated.extend(self.nodes.update(cx));
                 self.resend(cx, table);
                 cx.set_timer(Service::ClientIds, FENCE, self.nodes.fence_at_ms());
+                self.renew(cx, table);
                 if self.has_alarm {
                     self.update_alarm(cx);
                 }
             }
             ServiceEvent::Timer(UPDATE) => self.resend(cx, table),
             ServiceEvent::Timer(FENCE) if self.nodes.fence_at_ms().is_some() => {
-                let fenced = table.iter().filter(|(id, it)| it.is_granted() && it.is_exclusive() && !is_generated(id));
-                fenced.for_each(|(_, rivals)| self.turn_away(cx, rivals));
+                leased(table).for_each(|rivals| self.turn_away(cx, rivals))
             }
+            ServiceEvent::Timer(RENEW) => self.renew(cx, table),
             ServiceEvent::Timer(stamp) => {
                 let Some(id) = self.candidates.get(&stamp).map(|candidate| candidate.id.clone()) else { return };
                 table.get_mut(&id).into_iter().for_each(|rivals| self.poll(cx, &id, rivals));
@@ -184,7 +212,8 @@ impl Arbiter {
                 let response = result.ok().and_then(|payload| Response::decode(&payload).ok());
                 match token {
                     UPDATE => self.on_updated(cx, table, from, response),
-                    stamp => self.on_verdict(cx, table, stamp, response.as_ref()),
+                    RENEW.. => response.iter().for_each(|_| self.nodes.renew(from, token - RENEW)),
+                    stamp => self.on_verdict(cx, table, stamp, from, response.as_ref()),
                 }
             }
             _ => {}
@@ -213,12 +242,22 @@ impl Arbiter {
         }
     }
 
-    fn on_verdict(&mut self, cx: &mut Context, table: &mut Table, stamp: u64, response: Option<&Response>) {
+    fn on_verdict(
+        &mut self,
+        cx: &mut Context,
+        table: &mut Table,
+        stamp: u64,
+        from: BrokerId,
+        response: Option<&Response>,
+    ) {
         let Some(candidate) = self.candidates.get_mut(&stamp) else { return };
         let id = candidate.id.clone();
         let Some(rivals) = table.get_mut(&id) else { return };
         candidate.awaited -= 1;
-        candidate.must_repeat |= response != Some(&Response::Agreed);
+        response.iter().for_each(|_| self.nodes.renew(from, candidate.asked_ms));
+        // A slow round would leave too little of the lease.
+        let is_stale = rivals.is_exclusive() && cx.now.mono_ms() > candidate.asked_ms + STALE_ROUND_MS;
+        candidate.must_repeat |= is_stale || response != Some(&Response::Agreed);
         if response == Some(&Response::InUse) {
             candidate.is_in_use = true;
             rivals.tell_holders(&mut cx.outbox, ClientIdEvent::InUse);
@@ -229,6 +268,12 @@ impl Arbiter {
 
     fn serve(&mut self, cx: &mut Context, table: &Table, caller: Caller, request: Request) -> Response {
         match request {
+            // The caller may not have heard of the holder.
+            Request::Claim(theirs)
+                if !is_generated(&theirs.id) && self.nodes.is_reserved(&theirs.id, cx.now.mono_ms()) =>
+            {
+                return Response::Busy;
+            }
             Request::Claim(theirs) => match self.meet(cx, table, caller.node, &theirs) {
                 Some((own, _)) if own.is_granted() => {
                     let evicts = own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
@@ -244,6 +289,7 @@ impl Arbiter {
             }
             Request::Release(id) => self.nodes.remove(caller.node, &id),
             Request::Reset => self.nodes.reset(caller),
+            Request::Renew => {}
         }
         Response::Agreed
     }

@@ -6,11 +6,11 @@ use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 /// How long a node that reaches fewer than half of the nodes keeps its holders.
 const FENCE_MS: u64 = 2_000;
-/// How long the ids of a lost node stay reserved. That node may notice the loss one heartbeat later, and then needs
-/// [`FENCE_MS`].
+/// How long the ids of a lost node stay reserved, and how long claims wait for a node whose ids are unknown.
 const LEASE_MS: u64 = 5_000;
-/// How long claims wait for the first connection to a node.
-const CONTACT_MS: u64 = 2_000;
+/// How long an answer lets this node keep its holders, from the time of the request. The rest of [`LEASE_MS`] is for
+/// closing them.
+const RENEWED_MS: u64 = 4_500;
 /// Further ids of a node are not reserved, but exclusive claims still ask it.
 const MAX_IDS_PER_NODE: usize = 1 << 20;
 
@@ -20,6 +20,8 @@ struct Node {
     /// The monotonic time of the latest change of `path`, or of this node's return from a minority.
     since_ms: u64,
     was_reached: bool,
+    /// The monotonic time of the latest request that it has answered. It counts as one when the node becomes known.
+    renewed_ms: u64,
     /// It has announced its shutdown. A connection that merely ends can also mean a partition.
     has_stopped: bool,
     ids: SortedSet<String>,
@@ -40,7 +42,11 @@ impl Nodes {
         let (now_ms, mut connected) = (cx.now.mono_ms(), Vec::new());
         self.nodes.retain(|id, _| cx.members.others.get(id).is_some_and(|member| !member.is_legacy));
         for (id, member) in cx.members.others.iter().filter(|(_, member)| !member.is_legacy) {
-            let node = self.nodes.entry(*id).or_insert_with(|| Node { since_ms: now_ms, ..Node::default() });
+            let node = self.nodes.entry(*id).or_insert_with(|| Node {
+                since_ms: now_ms,
+                renewed_ms: now_ms,
+                ..Node::default()
+            });
             if node.path != member.path {
                 (node.path, node.since_ms, node.was_reached) = (member.path, now_ms, true);
                 node.has_stopped &= member.path.is_none_or(|path| path.relay.is_some());
@@ -84,7 +90,19 @@ impl Nodes {
 
     /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes alone.
     pub(super) fn has_quorum(&self, now_ms: u64) -> bool {
-        self.prevails() && self.nodes.values().all(|node| node.was_reached || now_ms >= node.since_ms + CONTACT_MS)
+        self.prevails() && self.nodes.values().all(|node| node.was_reached || now_ms >= node.since_ms + LEASE_MS)
+    }
+
+    pub(super) fn renew(&mut self, node: BrokerId, asked_ms: u64) {
+        self.nodes.entry(node).and_modify(|node| node.renewed_ms = node.renewed_ms.max(asked_ms));
+    }
+
+    /// Returns the monotonic time after which a majority may have given this node up, even if its connections seem to be
+    /// open. With two nodes there is no such majority.
+    pub(super) fn lease_end_ms(&self) -> Option<u64> {
+        let times = || self.nodes.values().map(|node| node.renewed_ms);
+        let is_majority = |at_ms: &u64| times().filter(|other| other <= at_ms).count() * 2 > self.nodes.len() + 1;
+        times().filter(is_majority).min().map(|at_ms| at_ms + RENEWED_MS)
     }
 
     /// Returns whether the unreachable nodes cannot grant ids. A stopped node that starts again is a half at most, and

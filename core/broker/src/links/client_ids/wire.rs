@@ -22,6 +22,8 @@ wire_enum! {
         3 => Release(id: String),
         /// Voids the caller's earlier requests. `Hold` follows for all its ids.
         4 => Reset,
+        /// The caller has holders of chosen ids, and keeps them only while enough nodes answer.
+        5 => Renew,
     }
 }
 

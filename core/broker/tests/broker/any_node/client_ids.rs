@@ -121,6 +121,21 @@ fn a_minority_closes_its_holder_before_the_majority_grants_the_id() {
 }
 
 #[test]
+fn a_node_that_has_not_noticed_a_partition_closes_its_holder_in_time() {
+    for restarted in [&[][..], &[B], &[B, C]] {
+        clusters(3, |mesh| {
+            let old = expect(mesh, A, "app", 20_000, OPENED);
+            mesh.isolated.push(A);
+            mesh.cut_unnoticed(A);
+            restarted.iter().for_each(|node| mesh.crash(*node));
+            let new = expect(mesh, B, "app", 4_600, "");
+            assert_eq!(after(mesh, 0, old), "close amqp:connection:forced");
+            assert_eq!(after(mesh, 7_000, new), OPENED);
+        });
+    }
+}
+
+#[test]
 fn neither_half_of_a_cluster_grants_a_chosen_id() {
     for is_silent in [false, true] {
         clusters(2, |mesh| {

@@ -155,6 +155,12 @@ impl Mesh {
         self.muted.retain(|muted| *muted != node);
     }
 
+    /// Ends a node's connections at their far ends, while the node itself takes them to be open.
+    pub(crate) fn cut_unnoticed(&mut self, node: usize) {
+        let ends = self.wires.extract_if(.., |wire| wire.iter().any(|(end, _)| *end == node)).flatten();
+        ends.filter(|(end, _)| *end != node).for_each(|(end, pipe)| self.nodes[end].cut_pipe(pipe, Lost::Eof));
+    }
+
     /// Breaks the link between two nodes, and keeps it down.
     pub(crate) fn separate(&mut self, pair: [usize; 2]) {
         self.separated.push(pair);
