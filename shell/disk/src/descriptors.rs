@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-/// Descriptors outside the cache: two locks, the directory, one for each of four threads, and one for the scrub or a backup.
-const UNCACHED: u64 = 8;
+/// Descriptors outside the cache: two locks, the directory, one for each of four threads, one for the scrub or a backup, and
+/// a segment and `HEAD` for direct writes.
+const UNCACHED: u64 = 10;
 /// Pause before another attempt to open a file, when no descriptor is free and the cache is empty.
 const RETRY: Duration = Duration::from_millis(10);
 const MAX_ATTEMPTS: u32 = 6_000;
@@ -99,7 +100,7 @@ impl Descriptors {
 
     /// Opens a path. If the process or the system is out of descriptors, gives up cached ones and then waits.
     #[expect(clippy::disallowed_methods, reason = "nothing signals that a descriptor has become free")]
-    fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
+    pub(crate) fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
         let mut attempts = 0;
         loop {
             attempts += 1;

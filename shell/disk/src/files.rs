@@ -5,13 +5,13 @@ use crate::read_only::{ReadOnlyFiles, other};
 use bytes::Bytes;
 use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume};
 use packhorse_model::{Planted, planted};
-use rustix::fs::{AtFlags, FallocateFlags, Mode, fallocate};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 /// Slices of one system call; the system's limit.
 const SLICES: usize = 1024;
@@ -39,6 +39,22 @@ pub struct Files {
     head_block: Mutex<u64>,
 }
 
+/// The open files that a shard needs for direct writes to one segment.
+pub(crate) struct DirectSegment {
+    pub(crate) name: FileName,
+    pub(crate) file: File,
+    head: Option<Arc<File>>,
+}
+
+pub(crate) fn io_error(error: io::Error) -> IoError {
+    let kind = match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => IoErrorKind::NoSpace,
+        ErrorKind::NotFound => IoErrorKind::NotFound,
+        _ => IoErrorKind::Other,
+    };
+    IoError { kind, text: error.to_string() }
+}
+
 impl Files {
     /// The files under `dir`.
     pub fn new(dir: &Path) -> Files {
@@ -62,22 +78,37 @@ impl Files {
     }
 
     /// Records the durable end of the log. After a failure the older record stands, which is still true.
-    pub(crate) fn record_head(&self, head: LogHead) {
+    /// With `direct`, no file is opened.
+    pub(crate) fn record_head(&self, head: LogHead, direct: Option<&DirectSegment>) {
+        let file = direct.map_or_else(|| self.open.file(FileName::Head).ok(), |segment| segment.head.clone());
+        let (Some(file), DiskOp::Write { offset, pieces, .. }) = (file, head.write()) else { return };
         let mut recorded = self.head_block.lock().expect("no thread panics here");
-        if head.block() > *recorded && self.try_run(head.write()).is_ok() {
+        if head.block() > *recorded && write_all(&file, offset, &pieces).is_ok() {
             *recorded = head.block();
         }
     }
 
+    pub(crate) fn suits_direct_writes(&self) -> bool {
+        self.open.directory(Dir::Journal).is_ok_and(|dir| packhorse_os::suits_direct_writes(&dir))
+    }
+
+    /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if the process is killed.
+    pub(crate) fn open_direct(&self, name: FileName) -> io::Result<DirectSegment> {
+        let file = self.open.open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)?;
+        file.try_lock_shared()?;
+        Ok(DirectSegment { name, file, head: self.open.file(FileName::Head).ok() })
+    }
+
+    /// Waits for the direct writes of a killed broker, which the kernel may complete after the process has ended.
+    pub(crate) fn await_direct_writes(&mut self) {
+        for (name, _) in self.list(Dir::Journal).into_iter().flatten() {
+            // Recovery reports a file that cannot be opened, and one that cannot be locked has had no direct writes.
+            let _ = self.open.open(&name.to_string(), OFlags::RDWR).and_then(|file| file.lock());
+        }
+    }
+
     fn run_unwatched(&self, op: DiskOp) -> IoResult {
-        self.try_run(op).map_err(|error| IoError {
-            kind: match error.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => IoErrorKind::NoSpace,
-                ErrorKind::NotFound => IoErrorKind::NotFound,
-                _ => IoErrorKind::Other,
-            },
-            text: error.to_string(),
-        })
+        self.try_run(op).map_err(io_error)
     }
 
     fn try_run(&self, op: DiskOp) -> io::Result<IoDone> {
@@ -98,6 +129,11 @@ impl Files {
                 write_all(&file, offset, &pieces)?;
                 if sync {
                     flush(name, &file)?;
+                }
+                // The header begins a use of the file. Cached zeros or old blocks would slow down each direct write, and
+                // their large folios each buffered one.
+                if sync && offset == 0 && matches!(name, FileName::Segment(_)) {
+                    packhorse_os::evict_cached_pages(&file);
                 }
             }
             DiskOp::Sync { name } => packhorse_os::sync_data(&*self.open.file(name)?)?,

@@ -4,10 +4,14 @@
 //! without, and reports under the lock again: the lock is held for microseconds, never over a system call on a file.
 
 mod backup;
+mod direct;
+mod flushers;
 mod maintenance;
 mod scrub;
 
 pub use backup::{Backup, BackupRefusal};
+use direct::{DirectWriter, DirectWrites};
+use flushers::Flushers;
 use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
 pub use scrub::{Scrub, ScrubReport};
@@ -22,18 +26,14 @@ use packhorse_store::{
     Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered, Remember, Store,
     StoreStatus, Ticket, UncleanExit,
 };
-use packhorse_wait::BusyPoll;
+use std::io;
+use std::os::fd::RawFd;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A sleeping flusher looks this often whether the running flush stalls, as long as there is traffic.
-const WATCH_US: u64 = 20_000;
-
-/// Between two slices of a large transaction, for others who want the lock.
-const TURN_OVER: Duration = Duration::from_micros(50);
 const POISONED: &str = "a panic under this lock ends the process";
 const THREADS: [(&str, Lane); 4] =
     [("flush-1", Lane::Flush), ("flush-2", Lane::Flush), ("store-side", Lane::Side), ("store-read", Lane::Read)];
@@ -96,12 +96,8 @@ pub(crate) type Wake = Arc<dyn Fn(ShardId) + Send + Sync>;
 struct State {
     log: Log,
     stop: bool,
-    /// Flushers that sleep.
-    parked: usize,
-    /// Of these, without a time to wake up by themselves.
-    asleep: usize,
-    /// Taken by the flusher that is polling, so that a submit need not wake one.
-    busy_poll: Option<BusyPoll>,
+    flushers: Flushers,
+    direct: DirectWrites,
     /// Who waits for the store to come to rest.
     resting: usize,
     compaction_observer: Option<CompactionObserver>,
@@ -135,20 +131,26 @@ impl Shared {
     }
 
     /// Reports an operation's end and wakes whom that concerns.
-    fn report(&self, lane: Lane, id: IoId, result: IoResult, wakes: &mut Vec<ShardId>) {
-        let mut state = self.lock();
+    fn report(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        lane: Lane,
+        id: IoId,
+        result: IoResult,
+        wakes: &mut Vec<ShardId>,
+    ) {
         let now = self.now();
         state.log.on_io(id, result, now);
         state.log.take_wakes(wakes);
         // A flusher takes what is due by itself.
-        if lane != Lane::Flush && state.parked > 0 && state.log.flush_due(now) {
+        if lane != Lane::Flush && flushers::must_wake(self, &mut state, now) {
             self.flush.notify_one();
         }
         self.nudge(&state);
         let head = state.log.head();
         drop(state);
         if lane == Lane::Flush {
-            self.files.record_head(head);
+            self.files.record_head(head, None);
         }
         for shard in wakes.drain(..) {
             (self.wake)(shard);
@@ -177,77 +179,12 @@ impl Shared {
         state.log.failed().cloned().map_or(Ok(()), Err)
     }
 
-    fn flusher(&self) {
-        let (mut wakes, mut has_flushed) = (Vec::new(), false);
-        loop {
-            let mut state = self.lock();
-            if state.stop {
-                return;
-            }
-            if state.log.is_behind() {
-                self.catch_up(state, &mut wakes);
-                continue;
-            }
-            let now = self.now();
-            if let Some((id, op)) = state.log.next_io(Lane::Flush, now) {
-                // The other one is to watch this flush, or has enough for one of its own, or to go on with what this one decides.
-                if state.asleep > 0 || (state.parked > 0 && (state.log.flush_due(now) || state.log.is_behind())) {
-                    self.flush.notify_one();
-                }
-                self.nudge(&state);
-                drop(state);
-                let result = self.files.run(op);
-                self.report(Lane::Flush, id, result, &mut wakes);
-                has_flushed = true;
-                continue;
-            }
-            self.nudge(&state);
-            if std::mem::take(&mut has_flushed)
-                && state.parked > 0
-                && let Some(mut busy_poll) = state.busy_poll.take_if(|poll| poll.begin(Instant::now()))
-            {
-                self.flush_wanted.store(false, Ordering::Relaxed);
-                drop(state);
-                if busy_poll.poll(|| self.flush_wanted.load(Ordering::Relaxed)) {
-                    busy_poll.end(Instant::now());
-                }
-                self.lock().busy_poll.get_or_insert(busy_poll);
-                continue;
-            }
-            let timeout = match state.log.next_deadline(Lane::Flush) {
-                Some(at_us) => Some(at_us.saturating_sub(now.mono_us).clamp(1, WATCH_US)),
-                None if !state.log.idle() => Some(WATCH_US),
-                None => None,
-            };
-            state.parked += 1;
-            let mut state = match timeout {
-                Some(us) => self.flush.wait_timeout(state, Duration::from_micros(us)).expect(POISONED).0,
-                None => {
-                    state.asleep += 1;
-                    let mut state = self.flush.wait(state).expect(POISONED);
-                    state.asleep -= 1;
-                    state
-                }
-            };
-            state.parked -= 1;
-        }
-    }
-
-    /// Takes in a slice of a large transaction.
-    #[expect(clippy::disallowed_methods, reason = "a lock is not fair: others need the time in which nobody holds it")]
-    #[cold]
-    fn catch_up(&self, mut state: MutexGuard<'_, State>, wakes: &mut Vec<ShardId>) {
-        state.log.catch_up();
-        state.log.take_wakes(wakes);
-        let more = state.log.is_behind();
-        self.nudge(&state);
+    /// Releases the lock after a change, and wakes a flusher if that calls for one.
+    fn release(&self, mut state: MutexGuard<'_, State>, now: Now) {
+        let must_wake = flushers::must_wake(self, &mut state, now);
         drop(state);
-        for shard in wakes.drain(..) {
-            (self.wake)(shard);
-        }
-        if more {
-            // Who lets a lock go and asks for it again at once gets it before those who have been waiting.
-            std::thread::sleep(TURN_OVER);
+        if must_wake {
+            self.flush.notify_one();
         }
     }
 
@@ -270,11 +207,11 @@ impl Shared {
             if let Some((id, op)) = state.log.next_io(lane, now) {
                 drop(state);
                 let result = self.files.run(op);
-                self.report(lane, id, result, &mut wakes);
+                self.report(self.lock(), lane, id, result, &mut wakes);
                 continue;
             }
             // A review of the segments can make a block due without any operation.
-            if state.parked > 0 && state.log.flush_due(now) {
+            if flushers::must_wake(self, &mut state, now) {
                 self.flush.notify_one();
             }
             self.nudge(&state);
@@ -346,6 +283,7 @@ impl DiskStore {
         predecessor: Option<Predecessor>,
     ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
         let mut files = Files::new(&options.dir);
+        files.await_direct_writes();
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i64);
         let started = Instant::now();
         let now = Now { mono_us: started.duration_since(origin).as_micros() as u64, wall_ms };
@@ -375,9 +313,8 @@ impl DiskStore {
             state: Mutex::new(State {
                 log: recovery.log,
                 stop: false,
-                parked: 0,
-                asleep: 0,
-                busy_poll: Some(BusyPoll::default()),
+                flushers: Flushers::new(),
+                direct: DirectWrites::default(),
                 resting: 0,
                 compaction_observer: None,
             }),
@@ -392,21 +329,48 @@ impl DiskStore {
             _lock: lock,
         });
         let mut store = DiskStore { shared: shared.clone(), threads: Vec::new() };
-        for (name, lane) in THREADS {
+        for (index, (name, lane)) in THREADS.into_iter().enumerate() {
             let shared = shared.clone();
-            let run = move || if lane == Lane::Flush { shared.flusher() } else { shared.worker(lane) };
+            let run = move || if lane == Lane::Flush { flushers::run(&shared, index) } else { shared.worker(lane) };
             let thread = std::thread::Builder::new().name(name.into()).spawn(run);
             store.threads.push(thread.map_err(crate::fault("start the thread", name))?);
         }
         let shards = (0..journal.shards)
-            .map(|shard| ShardStore { shared: shared.clone(), shard: ShardId(shard), next: Ticket(1), run, clock })
+            .map(|shard| ShardStore {
+                shared: shared.clone(),
+                shard: ShardId(shard),
+                next: Ticket(1),
+                run,
+                clock,
+                direct: None,
+            })
             .collect();
         Ok((store, shards, report))
     }
 
     /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other that closely.
     pub fn set_busy_poll(&self, limit: Duration) {
-        self.shared.lock().busy_poll = Some(BusyPoll::new(limit));
+        self.shared.lock().flushers.set_busy_poll(limit);
+    }
+
+    /// Returns whether the journal's file system gains from [`DiskStore::enable_direct_writes`].
+    pub fn suits_direct_writes(&self) -> bool {
+        self.shared.files.suits_direct_writes()
+    }
+
+    /// Lets the shards write small blocks themselves. Each must then also be polled when its
+    /// [descriptor](ShardStore::descriptor) becomes readable, until it is dropped. If the system refuses such a write
+    /// later, `on_fallback` gets the reason and the store's threads take over.
+    ///
+    /// # Errors
+    /// io_uring is not available. The store keeps working.
+    pub fn enable_direct_writes(&self, shards: &mut [ShardStore], on_fallback: fn(&io::Error)) -> io::Result<()> {
+        let writers = shards.iter().map(|store| DirectWriter::new(self.shared.clone(), store.shard));
+        for (writer, store) in writers.collect::<io::Result<Vec<_>>>()?.into_iter().zip(shards) {
+            store.direct = Some(writer);
+        }
+        self.shared.lock().direct.enable(on_fallback);
+        Ok(())
     }
 
     /// Makes everything durable that was submitted, takes a checkpoint, and stops.
@@ -452,9 +416,15 @@ pub struct ShardStore {
     next: Ticket,
     run: u64,
     clock: BrokerClock,
+    direct: Option<DirectWriter>,
 }
 
 impl ShardStore {
+    /// Returns the descriptor that becomes readable when a direct write has ended. It is open as long as this handle lives.
+    pub fn descriptor(&self) -> Option<RawFd> {
+        self.direct.as_ref().map(DirectWriter::descriptor)
+    }
+
     /// See [`Log::export`].
     pub fn export(&mut self, load: Load, txn: Option<TxnId>) {
         self.read(|log| log.export(self.shard, load, txn));
@@ -486,19 +456,10 @@ impl Store for ShardStore {
         let batch = Encoded::new(batch);
         let mut state = self.shared.lock();
         let now = self.shared.now();
-        let idle = state.log.idle();
         let ticket = state.log.submit(self.shard, batch, now);
-        // One that may wait still sets a time, if nobody has one yet.
-        let is_due = state.log.flush_due(now);
-        let notify = state.parked > 0 && (idle || is_due) && state.busy_poll.is_some();
-        match &mut state.busy_poll {
-            Some(busy_poll) if is_due => busy_poll.end(Instant::now()),
-            None if is_due => self.shared.flush_wanted.store(true, Ordering::Relaxed),
-            _ => {}
-        }
-        drop(state);
-        if notify {
-            self.shared.flush.notify_one();
+        match &mut self.direct {
+            Some(direct) => direct.flush(&self.shared, state, now),
+            None => self.shared.release(state, now),
         }
         debug_assert_eq!(ticket, self.next);
         self.next = ticket.next();
@@ -528,7 +489,12 @@ impl Store for ShardStore {
     }
 
     fn poll(&mut self, out: &mut Vec<Event>) {
-        self.shared.lock().log.poll(self.shard, out);
+        let has_completed = self.direct.as_mut().is_some_and(DirectWriter::try_complete);
+        let mut state = self.shared.lock();
+        state.log.poll(self.shard, out);
+        if let Some(direct) = self.direct.as_mut().filter(|_| has_completed) {
+            direct.flush(&self.shared, state, self.shared.now());
+        }
     }
 
     fn recover(&mut self, limit: usize, out: &mut Vec<Recovered>) -> bool {

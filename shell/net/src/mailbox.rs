@@ -2,10 +2,12 @@
 
 use crate::Admission;
 use crate::connection::Socket;
-use mio::{Poll, Waker};
+use mio::unix::SourceFd;
+use mio::{Interest, Poll, Waker};
 use packhorse_broker::{Command, Mail, Security};
 use packhorse_model::{ConnectionId, ShardId};
 use std::io;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -99,6 +101,11 @@ impl Door {
     /// Returns what a [`Handshaker`](crate::Handshaker) needs in order to pass connections to the shards.
     pub fn admission(&self) -> Admission {
         self.admission.clone()
+    }
+
+    /// Makes the shard run a turn whenever a descriptor becomes readable.
+    pub fn watch(&self, descriptor: RawFd) -> io::Result<()> {
+        self.poll.registry().register(&mut SourceFd(&descriptor), crate::reactor::WAKER, Interest::READABLE)
     }
 
     /// The mailboxes of all shards, in their order.

@@ -41,3 +41,37 @@ pub fn memory_limit() -> Option<u64> {
 pub fn time_since_boot() -> std::time::Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().expect("the clock is not negative")
 }
+
+/// No flag: files are not opened for direct I/O.
+pub const DIRECT: rustix::fs::OFlags = rustix::fs::OFlags::empty();
+
+/// Returns false: direct writes need io_uring.
+pub fn suits_direct_writes(_: &File) -> bool {
+    false
+}
+
+/// An io_uring instance, which cannot exist here.
+pub enum WriteRing {}
+
+#[expect(missing_docs, reason = "only `new` can be called, and it fails")]
+impl WriteRing {
+    pub fn new(_: usize) -> io::Result<WriteRing> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn descriptor(&self) -> std::os::fd::RawFd {
+        match *self {}
+    }
+
+    pub fn write(&mut self, _: &File, _: u64, _: &[impl AsRef<[u8]>], _: bool) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub fn take_result(&mut self) -> Option<io::Result<usize>> {
+        match *self {}
+    }
+
+    pub fn wait(&self) {
+        match *self {}
+    }
+}

@@ -12,6 +12,7 @@ use packhorse_net::Mailbox;
 use packhorse_store::{Failure, Store};
 use std::cell::Cell;
 use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
@@ -43,6 +44,11 @@ pub trait Backend: Send + 'static {
     /// # Errors
     /// Why the process must exit.
     fn open(&mut self, config: &ServeConfig, context: &OpenContext<'_>) -> Result<Opened<Self::Handle>, ExitReason>;
+
+    /// Returns a descriptor that becomes readable when the shard must poll its store.
+    fn descriptor(_handle: &Self::Handle) -> Option<RawFd> {
+        None
+    }
 
     /// Creates a shard's store, on the shard's thread.
     fn store(handle: Self::Handle) -> Self::Store;

@@ -29,7 +29,9 @@ pub(crate) fn connection_limits(config: &ServeConfig, store_budget: impl FnOnce(
     // Counting also finds descriptors inherited from the parent process.
     let estimate = 8 + config.amqp.len() + 2 * usize::from(config.broker.shards);
     let open = packhorse_os::open_descriptors().unwrap_or(estimate) as u64;
-    let limits = divide(wanted, limit, open + OVERHEAD + store_budget(limit));
+    // Each shard may get an io_uring instance.
+    let rings = u64::from(config.broker.shards);
+    let limits = divide(wanted, limit, open + rings + OVERHEAD + store_budget(limit));
     for (protocol, wanted, allowed) in [("amqp", wanted.amqp, limits.amqp), ("http", wanted.http, limits.http)] {
         if allowed < wanted {
             tracing::info!(

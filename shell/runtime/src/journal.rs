@@ -10,6 +10,7 @@ use directory::Directory;
 use packhorse_disk::{Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore};
 use packhorse_model::BrokerId;
 use packhorse_store::{Failure, UncleanExit};
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
 /// Both fields are `None` until the backend is open.
@@ -35,10 +36,11 @@ impl Backend for JournalBackend {
         let last_exit = LastExit::read(&config.data);
         let crashed = last_exit == LastExit::Crashed || config.effective.flag("queues.count_kills_as_crashes");
         let exit = if crashed { UncleanExit::Crash } else { UncleanExit::Kill };
-        let (store, handles, report) =
+        let (store, mut handles, report) =
             DiskStore::open_since(context.origin(), &options(config), safeguards(config), context.waker(), exit)
                 .map_err(|error| exit_reason(&error, &dir))?;
         store.set_busy_poll(config.busy_poll());
+        choose_flush_path(config, &store, &mut handles)?;
         store.observe_compaction(log_compaction);
         context.services.node.set_directory(Arc::new(Directory::new(store.maintenance(), config)));
         self.store = Some(store);
@@ -53,6 +55,10 @@ impl Backend for JournalBackend {
         Ok(Opened::new(BrokerId(report.store), report.messages, handles))
     }
 
+    fn descriptor(handle: &ShardStore) -> Option<RawFd> {
+        handle.descriptor()
+    }
+
     fn store(handle: ShardStore) -> ShardStore {
         handle
     }
@@ -64,6 +70,27 @@ impl Backend for JournalBackend {
         }
         self.store.take().map_or(Ok(()), DiskStore::shutdown)
     }
+}
+
+fn choose_flush_path(config: &ServeConfig, store: &DiskStore, shards: &mut [ShardStore]) -> Result<(), ExitReason> {
+    let on_fallback = |error: &std::io::Error| {
+        tracing::warn!("the journal is flushed by threads from now on, because a direct write was refused: {error}");
+    };
+    let reason = match config.effective.text("data.io") {
+        "threads" => "data.io is set to threads".into(),
+        "auto" if cfg!(feature = "failpoints") => "failpoints watch them".into(),
+        "auto" if !store.suits_direct_writes() => "the file system is neither ext4 nor XFS".into(),
+        choice => match store.enable_direct_writes(shards, on_fallback) {
+            Ok(()) => {
+                tracing::info!("the journal is flushed through io_uring with direct I/O");
+                return Ok(());
+            }
+            Err(error) if choice == "auto" => format!("io_uring is not available: {error}"),
+            Err(error) => return Err(ExitReason::system("use io_uring, which data.io requires", &error)),
+        },
+    };
+    tracing::info!("the journal is flushed by threads, because {reason}");
+    Ok(())
 }
 
 fn options(config: &ServeConfig) -> OpenOptions {

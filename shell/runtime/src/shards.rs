@@ -125,6 +125,7 @@ pub(crate) fn spawn<B: Backend>(
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
         let (broker, process) = (Arc::clone(&broker), Arc::clone(process));
+        B::descriptor(&handle).map(|descriptor| door.watch(descriptor)).transpose()?;
         let (options, busy_poll) = (options.clone(), config.busy_poll());
         let run = move || {
             let store = B::store(handle);
