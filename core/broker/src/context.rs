@@ -1,6 +1,7 @@
 //! The services that every call down the module order borrows.
 
 mod cluster;
+mod homes;
 mod notices;
 
 pub(crate) use notices::{Notice, Notices};
@@ -28,6 +29,7 @@ pub(crate) struct Context {
     pub(crate) closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.
     pub(crate) has_peers: bool,
+    pub(crate) remote_homes: homes::RemoteHomes,
     /// Identifies this run to other brokers. It is the same on all shards.
     pub(crate) incarnation: u64,
     /// The key of [`Context::random`], and how often that was called.

@@ -192,6 +192,7 @@ impl Lanes {
             LanesMail::HomeWanted(name, node) => homes::request(cx, name, node),
             LanesMail::HomeYielded(name, node) => homes::hand_over(cx, name, node),
             LanesMail::HomeChanged(name, node) => self.on_home_changed(host, name, node),
+            LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
                 self.shared.homes.maintain_arbiter(cx, draining);
@@ -236,6 +237,10 @@ impl Lanes {
                 }
             }
             LanesMail::Ending(session) => {
+                // Sessions to nodes end only at a shutdown, during which the others must still be able to assign homes.
+                if self.shared.outlets.session(session).is_some_and(|session| session.is_cluster()) {
+                    self.shared.homes.maintain_arbiter(cx, true);
+                }
                 self.shared.outlets.end(cx, session, self.stations.keys());
                 self.review();
             }
@@ -309,6 +314,7 @@ impl Lanes {
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         if !cx.has_peers
+            && !cx.remote_homes.has_replies()
             && cx.network.cluster.is_none()
             && self.stations.is_empty()
             && self.shared.outlets.is_empty()
@@ -321,6 +327,11 @@ impl Lanes {
     }
 
     fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        for (id, reply) in cx.remote_homes.take_replies() {
+            let mut env = Env { id, cx, queues, shared: &mut self.shared };
+            self.stations.entry(id).or_default().custody.get_or_insert_default().confirms.hold(&env, reply);
+            env.revisit();
+        }
         let Shared { agenda, starved, .. } = &mut self.shared;
         queues.take_changed().for_each(|id| agenda.push(id));
         if std::mem::replace(&mut self.pressure, cx.storage.pressure()) != self.pressure {

@@ -188,6 +188,8 @@ pub(crate) struct NewTemporary {
 
 #[derive(Debug)]
 pub(crate) enum TransactionsMail {
+    /// A reply that is to wait for the home nodes of these queues, the last one first.
+    AfterHomeNodes(Box<(Vec<QueueId>, TxnAnswer)>),
     Home(HomeInput),
     /// To the registry's table of client sessions.
     Session(SessionInput),

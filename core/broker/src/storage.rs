@@ -41,7 +41,7 @@ const OP_BYTES: usize = 64;
 const FULL_BATCH_BYTES: u64 = 8 << 20;
 
 impl Due {
-    fn send(self, outbox: &mut Outbox) {
+    pub(crate) fn send(self, outbox: &mut Outbox) {
         match self {
             Due::Confirm { link, first, last } => outbox.answer(link, Answer::Confirmed { first, last }),
             Due::Settled(Receipt { link, tag }) => outbox.answer(link, Answer::Settled { tag }),

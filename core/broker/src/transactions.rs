@@ -7,11 +7,13 @@ mod records;
 mod sessions;
 
 use crate::context::Context;
-use crate::mail::{AdminMail, Body, DecidedBy, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
+use crate::mail::{
+    AdminMail, Body, DecidedBy, Due, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle,
+};
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
-use packhorse_txn::{Control, Decision, Effect, Home, Input, NoWork, Part, SessionInput, Turn, Work};
+use packhorse_txn::{Control, Decision, Effect, Home, Input, NoWork, Part, Resolution, SessionInput, Turn, Work};
 use sessions::ClientSessions;
 
 /// The name under which operators ask the home. No connection has this id.
@@ -121,6 +123,7 @@ impl Transactions {
     pub(crate) fn on_mail(&mut self, cx: &mut Context, queues: &mut QueueSet, mail: TransactionsMail) {
         match mail {
             TransactionsMail::Home(input) => self.route(cx, queues, input),
+            TransactionsMail::AfterHomeNodes(reply) => answer_after_home_nodes(cx, reply.0, reply.1),
             TransactionsMail::Session(input) => self.sessions.handle(cx, input),
             TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
             TransactionsMail::Watch { txn, control, handle } => self.watch(cx, txn, control, handle),
@@ -214,10 +217,15 @@ impl Transactions {
                 cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed, by });
             }
         }
+        // A transaction's parts are applied before its reply.
+        let mut forwarding = Vec::new();
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Reply { to, reply } if to.control == OPERATORS => {
                     cx.outbox.post(Body::Admin(AdminMail::Decided { question: to.question, code: reply.code() }));
+                }
+                Effect::Reply { to, reply } if !forwarding.is_empty() => {
+                    answer_after_home_nodes(cx, std::mem::take(&mut forwarding), TxnAnswer::Reply { to, reply })
                 }
                 Effect::Reply { to, reply } => cx.outbox.answer_txn(TxnAnswer::Reply { to, reply }),
                 Effect::Refused { control, txn, why } => cx.outbox.answer_txn(TxnAnswer::Refused { control, txn, why }),
@@ -225,6 +233,9 @@ impl Transactions {
                     queues.request(cx, queue, Request::Gather { txn, operations, purpose })
                 }
                 Effect::Apply { txn, queue, operations, resolution } => {
+                    if cx.remote_homes.contains(queue) && resolution == Resolution::Commit {
+                        forwarding.push(queue);
+                    }
                     queues.request(cx, queue, Request::Apply { txn, operations, resolution })
                 }
                 Effect::Drop { txn, queue, operations } => {
@@ -260,6 +271,16 @@ impl Transactions {
             ("commit status queries", self.sessions.open_queries()),
         ]
     }
+}
+
+/// Answers once the home node of each of these queues has the messages that were committed to it here.
+#[cold]
+fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: TxnAnswer) {
+    let Some(&queue) = queues.last() else { return cx.outbox.answer_txn(answer) };
+    let is_local = queues.pop_if(|_| cx.owns(queue)).is_some();
+    let (shard, next) = (cx.outbox.owner(queue), TransactionsMail::AfterHomeNodes(Box::new((queues, answer))));
+    let next = Body::Transactions(next);
+    if is_local { cx.remote_homes.hold(queue, Due::mail(shard, next)) } else { cx.outbox.send(shard, next) }
 }
 
 /// Returns the shard that is the home of `txn`. An impossible id goes to this shard, which does not know it.

@@ -131,3 +131,16 @@ fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
     assert_eq!(a.wait(), Some(0));
     assert_eq!(connect(&b).1, "CONNECTED\n");
 }
+
+#[test]
+fn queues_get_homes_while_the_oldest_node_is_shut_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let a = joined(dir.path(), "a", None, &[]);
+    let b = joined(dir.path(), "b", Some(&a), &[]);
+    a.done(&["queue", "create", "known-to-both"]);
+    a.signal(rustix::process::Signal::TERM);
+    assert_eq!(a.wait(), Some(0));
+    b.done(&["queue", "create", "q", "--home", "auto"]);
+    b.done(&["send", "q", "x"]);
+    assert_eq!(b.done(&["receive", "q", "--count", "1", "--timeout", "1m"]), "x\n");
+}

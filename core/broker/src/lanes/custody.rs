@@ -6,6 +6,7 @@
 
 mod alarms;
 mod borrowing;
+mod confirms;
 pub(super) mod duplicate_ids;
 mod home;
 mod loans;
@@ -18,6 +19,7 @@ use super::station::Station;
 use crate::mail::{Body, LanesMail, REGISTRY, SessionRef};
 use crate::queues::needs_home;
 use borrowing::Debts;
+use confirms::HeldConfirms;
 use home::Home;
 use loans::Loans;
 use packhorse_lane::wire::CustodyReport;
@@ -29,6 +31,7 @@ pub(super) struct Custody {
     role: Role,
     pub(super) loans: Loans,
     debts: Debts,
+    pub(super) confirms: HeldConfirms,
     /// When to ask for a home again, unless the sessions have changed since this generation.
     next_request: (u64, u64),
     /// Since the queue was last empty, it has had messages that may have passed a home already.
@@ -194,6 +197,21 @@ impl Custody {
         }
     }
 
+    /// Replies wait only for a home that can take their messages.
+    fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
+        let is_remote = visit.gate.is_homed && visit.gate.home != Some(visit.env.broker());
+        if is_remote && visit.gate.home.is_none_or(|home| visit.node(home).is_some()) && !visit.is_bridged() {
+            self.confirms.update(visit.env, visit.gate.home);
+        } else {
+            self.confirms.release_all(visit.env);
+        }
+        let Env { id, cx, .. } = visit.env;
+        if cx.remote_homes.contains(*id) != is_remote {
+            cx.remote_homes.set(*id, is_remote);
+            cx.outbox.send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, is_remote)));
+        }
+    }
+
     fn request_home(&mut self, visit: &mut Visit<'_, '_>) {
         let (at_ms, generation) = self.next_request;
         if let Some(name) = visit.station.name.clone()
@@ -274,11 +292,13 @@ impl Station {
         let mut visit = Visit { env, station: self, gate: Gate::default() };
         if visit.env.queue().is_none() {
             custody.loans.update(&mut visit, true);
+            custody.update_confirms(&mut visit);
             return custody.yield_to(&mut visit, None);
         }
         if is_clustered {
             custody.update(&mut visit);
         }
+        custody.update_confirms(&mut visit);
         let gate = visit.gate;
         self.pairings.iter_mut().for_each(|pairing| pairing.send_report(env));
         if *env.queue().and_then(|queue| Gate::of(queue)).unwrap_or(&Gate::default()) != gate {

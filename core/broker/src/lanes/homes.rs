@@ -48,7 +48,7 @@ impl Homes {
         }
     }
 
-    /// Fills the arbiter's role if it is vacant, and passes it on from a draining node.
+    /// Fills the arbiter's role if it is vacant, and passes it on from a node that is draining or stopping.
     pub(super) fn maintain_arbiter(&mut self, cx: &mut Context, is_draining: bool) {
         if cx.shard() != REGISTRY || !cx.members.is_complete {
             return;

@@ -12,7 +12,7 @@ use crate::queues::QueueSet;
 use packhorse_lane::wire::{Conflict, LaneRefusal, MessageRefusal, Shortage};
 use packhorse_lane::{Phase, Tag};
 use packhorse_model::{BrokerId, LaneId, QueueId, QueueKind, SortedMap, sort_by};
-use packhorse_queue::Queue;
+use packhorse_queue::{Gate, Queue};
 use std::sync::Arc;
 
 /// How long a lane waits before that is reported as a fault.
@@ -60,6 +60,10 @@ pub(super) fn describe_refused(reason: MessageRefusal) -> Stall {
         }
     };
     Stall::new(code, text)
+}
+
+fn awaiting_home() -> Stall {
+    Stall::new("no-home", "the queue needs a home, and the node that assigns homes has not answered")
 }
 
 fn disconnected() -> (LinkState, Option<Stall>) {
@@ -150,6 +154,9 @@ impl Inspection<'_> {
                 (self.ready(), LinkState::Refused, Some(describe_refusal(LaneRefusal::Unauthorized)))
             }
             Some(refusal) => (pairing.backlog, LinkState::Refused, Some(describe_refusal(refusal))),
+            None if pairing.says(|it| it.wants_home) && !pairing.passage.is_homed => {
+                (pairing.backlog, LinkState::Up, Some(awaiting_home()))
+            }
             None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => {
                 (0, LinkState::Up, Some(Stall::new("not-forwardable", unforwardable)))
             }
@@ -192,6 +199,9 @@ impl Inspection<'_> {
             (Some(conflict), _) => (LinkState::Refused, Some(describe_conflict(conflict))),
             _ if self.lanes.shared.outlets.newest_to(peer).is_none() => disconnected(),
             (_, Some(refusal)) => (LinkState::Refused, Some(describe_refusal(refusal))),
+            _ if self.queue.and_then(|queue| Gate::of(queue)) == Some(&Gate::closed()) => {
+                (LinkState::Up, Some(awaiting_home()))
+            }
             _ => (LinkState::Up, lane.credit.shortage.filter(|_| backlog > 0).map(describe_shortage)),
         };
         let (epoch, credit, traffic) = (lane.target.epoch(), lane.outstanding(), self.traffic(&lane.meter, backlog, 0));

@@ -185,6 +185,8 @@ pub(crate) enum LanesMail {
     HomeYielded(QueueName, Option<BrokerId>),
     /// The catalog durably has this home for a queue.
     HomeChanged(QueueName, Option<BrokerId>),
+    /// Whether replies to the producers of a queue wait for another node.
+    RemoteHome(QueueId, bool),
     /// The queues that these bridges cover stay on a draining node.
     Retaining(Arc<[Terms]>),
     /// Registry only: the database has subscriptions that a row of the outbox would miss.

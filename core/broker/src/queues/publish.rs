@@ -9,7 +9,7 @@ use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
-use crate::mail::{Answer, Completion, Message, Pacing, Request};
+use crate::mail::{Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
 use packhorse_queue::{Enqueue, Input};
 
@@ -132,7 +132,8 @@ impl Publisher<'_> {
         match message.completion {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
-                let must_wait = match queue.id().kind() {
+                let id = queue.id();
+                let must_wait = match id.kind() {
                     QueueKind::Topic => {
                         self.auto_delete.mark_used(slot);
                         TopicsMut { topics: self.topics, driver: self.driver }.publish_to_topic(cx, slot, message)
@@ -140,6 +141,10 @@ impl Publisher<'_> {
                     _ => enqueue(cx, self.driver, slot, message),
                 };
                 match confirm {
+                    // A row of the outbox must be deleted in the batch of its message.
+                    Some(tag) if cx.remote_homes.contains(id) && from.connection != STORE_OUTBOX => {
+                        cx.remote_homes.confirm(id, from, tag)
+                    }
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
                     Some(tag) => cx.outbox.answer(from, Answer::Confirmed { first: tag, last: tag }),
                     None => {}

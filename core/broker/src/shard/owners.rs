@@ -48,6 +48,7 @@ impl Owners {
             catalog: Catalog::new(store.broker()),
             closure: None,
             has_peers: false,
+            remote_homes: Default::default(),
             incarnation: seed.hash_one((store.broker(), store.run())).max(1),
             entropy: (seed, 0),
             javax_exceptions: false,
@@ -176,6 +177,7 @@ impl Owners {
             || self.queues.has_unsent()
             || outbox.has_events()
             || outbox.has_answers()
+            || self.cx.remote_homes.has_replies()
             || storage.has_unsubmitted()
             || self.admin.can_resume(&self.queues)
     }

@@ -67,6 +67,12 @@ fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<I
     let s = mesh[node][c].sender(queue);
     let count = messages.into_iter().map(|message| mesh[node][c].send(s, message.bytes())).count();
     mesh[node].run();
+    // A confirm may wait for the queue's home.
+    for ms in [0, 1_000] {
+        if mesh[node][c].confirmed(s).len() < count {
+            mesh.pass(ms);
+        }
+    }
     assert_eq!(mesh[node][c].confirmed(s).len(), count);
     mesh[node][c].close();
 }

@@ -2,10 +2,12 @@
 
 use super::fairness::clusters;
 use super::{A, B, C, fresh, send};
+use crate::coordinator;
 use crate::matching::{grouped, tagged};
 use crate::world::{self, Mesh, Msg, meshes};
-use packhorse_amqp10::codec::{self, ValueWriter};
+use packhorse_amqp10::codec::{self, Discharge, ValueWriter};
 use packhorse_amqp10::message::Section;
+use packhorse_amqp10::transaction::Request;
 use packhorse_broker::{Command, NetworkCommand, Reply, SettingsCommand};
 use packhorse_model::PolicyPatch;
 
@@ -49,6 +51,10 @@ fn declare(mesh: &mut Mesh, settings: &[(&str, &str)]) {
     ask(mesh, A, Command::Settings(SettingsCommand::Declare { name: "q".into(), own }));
 }
 
+fn fill(mesh: &mut Mesh, node: usize, numbers: impl IntoIterator<Item = u64>) {
+    send(mesh, node, "q", numbers.into_iter().map(Msg::new));
+}
+
 fn isolate(mesh: &mut Mesh, node: usize) {
     mesh.isolated.push(node);
     mesh.cut(node);
@@ -77,7 +83,7 @@ fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order()
             let [first, second] =
                 [(B, 60), (C, 500)].map(|(node, credit)| Consumer::new(mesh, node, EXCLUSIVE, credit));
             let plain = [A, B].map(|node| Consumer::new(mesh, node, "q", 99));
-            mesh[A].fill("q", 0..100);
+            fill(mesh, A, 0..100);
             mesh.pass(3_000);
             assert_eq!([first.numbers(mesh), second.numbers(mesh)], [Vec::from_iter(0..60), vec![]]);
             (0..10).for_each(|at| mesh[B][first.c].accept(first.link, at));
@@ -112,7 +118,7 @@ fn a_partition_makes_no_second_owner() {
     clusters(|mesh| {
         declare(mesh, &[]);
         isolate(mesh, C);
-        [(B, 0..5), (C, 5..10)].into_iter().for_each(|(node, numbers)| mesh[node].fill("q", numbers));
+        [(B, 0..5), (C, 5..10)].into_iter().for_each(|(node, numbers)| fill(mesh, node, numbers));
         let [cut_off, owner] = [C, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 99));
         mesh.pass(5_000);
         assert_eq!([owner.numbers(mesh), cut_off.numbers(mesh)], [Vec::from_iter(0..5), vec![]]);
@@ -197,6 +203,43 @@ fn the_last_value_is_the_last_of_all_nodes() {
 }
 
 #[test]
+fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        let producers = [(B, "w"), (A, "x"), (C, "y"), (A, "z")].map(|(node, name)| {
+            let (c, control) = coordinator::controlled(&mut mesh[node], name);
+            (node, c, control, mesh[node][c].sender("q"))
+        });
+        mesh.pass(100);
+        for (number, (node, c, control, s)) in (0..8).zip(producers.into_iter().cycle()) {
+            let (link, token) = if number < 4 {
+                (s, mesh[node][c].send(s, Msg::new(number).bytes()))
+            } else {
+                let txn = coordinator::declare(&mut mesh[node], c, control);
+                mesh[node][c].send_in(&txn, s, Msg::new(number).bytes(), true);
+                (control, mesh[node][c].request(control, &Request::Discharge(Discharge { txn_id: &txn, fail: false })))
+            };
+            mesh[node].run();
+            assert!((0..1_000).any(|_| mesh[node][c].confirmed(link).contains(&token) || (mesh.turn(), false).1));
+        }
+        assert_eq!(mesh.consume(B, "q", 1_500), fresh(0..8));
+    });
+}
+
+#[test]
+fn a_silent_home_delays_confirms_once() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        mesh.muted.push(A);
+        let start_ms = mesh[B].now.mono_ms();
+        (0..3).for_each(|number| fill(mesh, B, [number]));
+        assert_eq!(mesh[B].now.mono_ms() - start_ms, 1_000);
+        mesh.muted.clear();
+        assert_eq!(mesh.consume(C, "q", 1_500), fresh(0..3));
+    });
+}
+
+#[test]
 fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
     clusters(|mesh| {
         declare(mesh, &[("home", "b")]);
@@ -243,7 +286,7 @@ fn a_full_home_takes_its_messages_back() {
         declare(mesh, &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")]);
         let first = Consumer::new(mesh, B, "q", 5);
         for (node, numbers) in [(A, 0..5), (C, 5..10), (C, 10..15)] {
-            mesh[node].fill("q", numbers);
+            fill(mesh, node, numbers);
             mesh.pass(300);
         }
         mesh[B][first.c].close();
@@ -256,9 +299,9 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a")]);
         let local = Consumer::new(mesh, A, "q", 2);
-        mesh[B].fill("q", 0..10);
+        fill(mesh, B, 0..10);
         mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
-        mesh[B].fill("q", 10..20);
+        fill(mesh, B, 10..20);
         assert!(!mesh.cluster(A).drained);
         mesh[A][local.c].close();
         mesh.pass(500);
@@ -282,9 +325,9 @@ fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
             let local = Consumer::new(mesh, A, "q", 1);
-            mesh[B].fill("q", 0..10);
+            fill(mesh, B, 0..10);
             mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
-            [B, C].into_iter().for_each(|node| mesh[node].fill("q", (10..20).map(|n| n + 100 * node as u64)));
+            [B, C].into_iter().for_each(|node| fill(mesh, node, (10..20).map(|n| n + 100 * node as u64)));
             mesh[A][local.c].close();
             mesh.pass(500);
             let first = Consumer::new(mesh, node, EXCLUSIVE, credit);
@@ -300,11 +343,11 @@ fn a_crash_during_a_handover_keeps_the_order() {
     for (turns, node) in (2..40).step_by(5).flat_map(|turns| [(turns, A), (turns, B)]) {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
-            mesh[B].fill("q", 0..10);
+            fill(mesh, B, 0..10);
             mesh.run();
             mesh[A].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
             (0..turns).for_each(|_| _ = mesh.turn());
-            mesh[B].fill("q", 10..20);
+            fill(mesh, B, 10..20);
             mesh.crash(node);
             assert_eq!(mesh.consume(C, "q", 3_000), fresh(0..20), "{turns} {node}");
         });
@@ -316,7 +359,7 @@ fn nodes_hold_messages_for_an_unreachable_home_until_it_is_abandoned() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a")]);
         isolate(mesh, A);
-        mesh[B].fill("q", 0..5);
+        fill(mesh, B, 0..5);
         assert_eq!(mesh.consume(B, "q", 5_000), []);
         assert!(mesh[B].alarms().contains(&"home-unreachable"));
         ask(mesh, B, Command::Network(NetworkCommand::AbandonPeer("a".into())));
@@ -330,7 +373,7 @@ fn a_poll_finds_the_message_that_was_just_sent_to_its_node() {
         declare(mesh, &[("home", "a")]);
         let poller = Consumer::new(mesh, B, "q", 0);
         for number in 0..3 {
-            mesh[B].fill("q", [number]);
+            fill(mesh, B, [number]);
             mesh[B][poller.c].credit(poller.link, 1);
             mesh[B][poller.c].drain(poller.link);
             mesh.pass(200);
@@ -343,9 +386,9 @@ fn a_poll_finds_the_message_that_was_just_sent_to_its_node() {
 fn a_home_ends_after_its_exclusive_consumer() {
     clusters(|mesh| {
         assert_eq!(mesh.consume(B, EXCLUSIVE, 500), []);
-        mesh[A].fill("q", 0..1);
+        fill(mesh, A, 0..1);
         assert_eq!((mesh.depths("q"), mesh.consume(C, "q", 31_000)), (vec![0, 1, 0], fresh([0])));
-        mesh[A].fill("q", 1..2);
+        fill(mesh, A, 1..2);
         assert_eq!(mesh.depths("q"), [1, 0, 0]);
     });
 }
@@ -356,7 +399,7 @@ fn beside_an_older_version_each_node_decides_for_itself() {
         mesh.lane_version = Some(3);
         [A, B].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
         let consumers = [A, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 9));
-        [A, B].into_iter().for_each(|node| mesh[node].fill("q", [node as u64]));
+        [A, B].into_iter().for_each(|node| fill(mesh, node, [node as u64]));
         mesh.pass(500);
         assert_eq!(consumers.map(|it| it.numbers(mesh)), [[0], [1]]);
     });
