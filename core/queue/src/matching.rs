@@ -116,8 +116,8 @@ impl Matcher {
     /// Bodies have arrived, or with `None` the start of a large one.
     pub(crate) fn on_loaded(&mut self, load: Option<Load>) {
         self.members.resume_stalled();
-        let last_values = self.last_values.as_mut().map(|last_values| &mut last_values.index);
-        self.searches.indexes_mut().chain(last_values).for_each(|index| index.on_loaded(load));
+        self.searches.indexes_mut().for_each(|index| index.on_loaded(load));
+        self.last_values.iter_mut().for_each(|last_values| last_values.index.on_loaded(load));
     }
 }
 

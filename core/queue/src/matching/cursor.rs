@@ -25,6 +25,15 @@ impl Position {
         Position(u64::from(9 - level) << SEQUENCE_BITS | sequence)
     }
 
+    /// Returns a form that needs only the alignment of a `u32`.
+    pub(super) fn halves(self) -> (u32, u32) {
+        ((self.0 >> 32) as u32, self.0 as u32)
+    }
+
+    pub(super) fn from_halves((high, low): (u32, u32)) -> Position {
+        Position(u64::from(high) << 32 | u64::from(low))
+    }
+
     pub(super) fn level(self) -> u8 {
         9 - (self.0 >> SEQUENCE_BITS) as u8
     }

@@ -9,16 +9,47 @@ use crate::indexed::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
 use crate::paging::Window;
 use alloc::vec::Vec;
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, SortedSet};
 use packhorse_selector::Fields;
 use packhorse_store::Load;
 
 /// Fingerprints that an index keeps for each entry of its queue's window.
 const FINGERPRINTS_PER_ENTRY: u64 = 32;
 
+/// Finds the entries of a value.
+pub(super) trait ByValue {
+    fn insert(&mut self, value: Digest, position: Position);
+    fn remove(&mut self, value: Digest, position: Position);
+}
+
+impl ByValue for SetsByDigest<Position> {
+    fn insert(&mut self, value: Digest, position: Position) {
+        SetsByDigest::insert(self, value, position);
+    }
+
+    fn remove(&mut self, value: Digest, position: Position) {
+        SetsByDigest::remove(self, value, position);
+    }
+}
+
+/// For millions of values with one entry each: the first 32 bits of the value and the position, in 12 bytes. Unlike a
+/// hash table, it never needs a second copy in order to grow.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    by_value: SetsByDigest<Position>,
+pub(super) struct Prefixes(SortedSet<(u32, (u32, u32))>);
+
+impl ByValue for Prefixes {
+    fn insert(&mut self, value: Digest, position: Position) {
+        self.0.insert((value.0 as u32, position.halves()));
+    }
+
+    fn remove(&mut self, value: Digest, position: Position) {
+        self.0.remove(&(value.0 as u32, position.halves()));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Index<V = SetsByDigest<Position>> {
+    by_value: V,
     by_entry: SortedMap<Position, Digest>,
     paged: Fingerprints,
     cursor: Cursor,
@@ -29,15 +60,7 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn frontier(&self) -> Option<Position> {
-        self.frontier
-    }
-
-    pub(super) fn invalidate(&mut self) {
-        self.frontier = Some(Position::FIRST);
-    }
-
-    pub(super) fn entries(&self, value: Digest, from: Position) -> impl Iterator<Item = Position> {
+    fn entries(&self, value: Digest, from: Position) -> impl Iterator<Item = Position> {
         self.by_value.get(value, from)
     }
 
@@ -51,6 +74,26 @@ impl Index {
         if let Some(value) = self.take(position) {
             self.paged.insert(position, value, window.entries * FINGERPRINTS_PER_ENTRY);
         }
+    }
+}
+
+impl Index<Prefixes> {
+    /// Returns an entry other than `except` that has exactly this value.
+    pub(super) fn other_entry(&self, value: Digest, except: Position) -> Option<Position> {
+        let candidates = self.by_value.0.range((value.0 as u32, (0, 0))..).take_while(|it| it.0 == value.0 as u32);
+        candidates
+            .map(|it| Position::from_halves(it.1))
+            .find(|at| *at != except && self.by_entry.get(at) == Some(&value))
+    }
+}
+
+impl<V: ByValue> Index<V> {
+    pub(super) fn frontier(&self) -> Option<Position> {
+        self.frontier
+    }
+
+    pub(super) fn invalidate(&mut self) {
+        self.frontier = Some(Position::FIRST);
     }
 
     pub(super) fn remove(&mut self, position: Position) {
@@ -101,5 +144,22 @@ impl Index {
                 return Ok(Some((value, position)));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_with_the_same_prefix_stay_apart() {
+        let (mut index, at) = (Index::<Prefixes>::default(), |sequence: u64| Position::new(4, 1 << 40 | sequence));
+        for (sequence, value) in (0..).zip([(7, 1), (7, 2), (1 << 32 | 7, 1), (7, 1)]) {
+            index.by_entry.insert(at(sequence), value);
+            index.by_value.insert(value, at(sequence));
+        }
+        assert_eq!([index.other_entry((7, 1), at(0)), index.other_entry((7, 2), at(1))], [Some(at(3)), None]);
+        index.remove(at(3));
+        assert_eq!((index.other_entry((7, 1), at(0)), index.by_value.0.len()), (None, 3));
     }
 }

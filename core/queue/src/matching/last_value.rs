@@ -1,7 +1,7 @@
 //! Last-value queues: of the ready messages with the same key, only the newest stays.
 
 use super::cursor::Position;
-use super::index::Index;
+use super::index::{Index, Prefixes};
 use super::scan::{Contents, Pause, SCAN_STEPS};
 use super::{Digest, Matcher, Matching};
 use crate::consumers::Consumers;
@@ -16,7 +16,7 @@ use packhorse_selector::{Field, Value};
 #[derive(Debug)]
 pub(super) struct LastValues {
     key: String,
-    pub(super) index: Index,
+    pub(super) index: Index<Prefixes>,
 }
 
 /// Unlike the keys of a selector's index, these are exact, because equal ones delete a message.
@@ -72,7 +72,7 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             Err(Pause::Yield) => return Progress::OutOfBudget,
             Err(_) => return Progress::Blocked,
         };
-        let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
+        let Some(other) = index.other_entry(value, added) else { continue };
         let precedes =
             |at: Position| gate.as_ref().is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())));
         let age = |at: Position| (!precedes(at), at.sequence());
