@@ -88,7 +88,7 @@ impl System {
     /// Seconds of load before it runs as fast as it can: virtual machines compile as they go.
     pub(crate) fn warm_up_seconds(&self) -> f64 {
         match self.name() {
-            "artemis" | "classic" | "brokerj" => 20.0,
+            "artemis" | "artemis-embedded" | "classic" | "brokerj" => 20.0,
             "rabbitmq" => 10.0,
             _ => 3.0,
         }
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn every_script_of_ours_says_what_a_confirm_means() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers");
-        for name in ["artemis", "classic", "brokerj", "rabbitmq", "ramqp"] {
+        for name in ["artemis", "artemis-embedded", "classic", "brokerj", "rabbitmq", "ramqp"] {
             let peer = System::peer(&folder, name).unwrap();
             let facts = peer.facts().unwrap();
             for wanted in ["version", "confirm", "settings"] {
