@@ -1,5 +1,5 @@
-// A load generator on Qpid Proton C for B1 to B3. It takes the arguments and orders of `packhorse bench --control`
-// and prints the same counts, but no latencies. The consumer checks the length and order of all messages.
+// A load generator on Qpid Proton C for B1 to B4. It takes the arguments and orders of `packhorse bench --control`
+// and prints the same counts and confirm latencies. The consumer checks the length and order of all messages.
 
 #include <getopt.h>
 #include <poll.h>
@@ -7,12 +7,13 @@
 #include <proton/message.h>
 #include <proton/proactor.h>
 #include <proton/sasl.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-enum { MAX_LINKS = 1024, MAX_BYTES = 1 << 20, TICK_MS = 10, TIMEOUT_SECONDS = 60 };
+enum { MAX_LINKS = 1024, MAX_BYTES = 1 << 20, TICK_MS = 10, TIMEOUT_SECONDS = 60, MAX_LATENCY_US = 1000000 };
 
 // The last bytes of each body.
 typedef struct {
@@ -22,7 +23,7 @@ typedef struct {
 static struct {
   const char *address, *user, *password, *queues[MAX_LINKS];
   int queue_count, producers, consumers, window, credit, size;
-  double warmup, time, cooldown;
+  double warmup, time, cooldown, rate;
   bool is_producer;
 } options;
 
@@ -38,6 +39,9 @@ static struct {
   size_t message_bytes;
 } run = {.expected = -1};
 
+// How many counted confirms took each number of microseconds. The last element includes the slower ones.
+static long latencies[MAX_LATENCY_US + 1];
+
 static void fail(const char *what) {
   fprintf(stderr, "proton-load: %s\n", what ? what : "the connection has ended");
   exit(2);
@@ -48,7 +52,8 @@ static void parse(int argc, char **argv) {
       {"amqp", 1, 0, 'a'},   {"user", 1, 0, 'u'},        {"password", 1, 0, 'p'},  {"queue", 1, 0, 'q'},
       {"role", 1, 0, 'r'},   {"connections", 1, 0, 'P'}, {"consumers", 1, 0, 'C'}, {"window", 1, 0, 'w'},
       {"credit", 1, 0, 'c'}, {"size", 1, 0, 's'},        {"warmup", 1, 0, 'W'},    {"time", 1, 0, 't'},
-      {"cooldown", 1, 0, 'D'}, {"run", 1, 0, 0}, {"json", 0, 0, 0}, {"quiet", 0, 0, 0}, {"control", 0, 0, 0}, {0}};
+      {"cooldown", 1, 0, 'D'}, {"rate", 1, 0, 'R'},
+      {"run", 1, 0, 0}, {"json", 0, 0, 0}, {"quiet", 0, 0, 0}, {"control", 0, 0, 0}, {0}};
   for (int option; (option = getopt_long(argc, argv, "", known, NULL)) != -1;) {
     switch (option) {
     case 'a': options.address = optarg; break;
@@ -64,12 +69,14 @@ static void parse(int argc, char **argv) {
     case 'W': options.warmup = atof(optarg); break;
     case 't': options.time = atof(optarg); break;
     case 'D': options.cooldown = atof(optarg); break;
+    case 'R': options.rate = atof(optarg); break;
     case '?': exit(2);
     }
   }
   run.links = options.is_producer ? options.producers : options.consumers;
   if (!options.address || !options.queue_count) fail("--amqp and --queue are required");
   if (options.producers > MAX_LINKS || options.consumers > MAX_LINKS) fail("at most 1024 connections are supported");
+  if (options.rate > 0 && options.producers != 1) fail("--rate needs exactly one connection");
   if (options.size < (int)sizeof(Stamp) || options.size > MAX_BYTES / 2) fail("--size must be from 16 to 524288");
 }
 
@@ -117,9 +124,12 @@ static void pump(pn_link_t *link) {
   }
   long *next = pn_link_get_context(link);
   for (; !time_is_up() && pn_link_credit(link) > 0 && pn_link_unsettled(link) < options.window; run.sent++) {
+    double due = options.rate > 0 ? run.start + run.sent / options.rate : run.now;
+    if (due > run.now) return;
     Stamp stamp = {next - run.next, (*next)++};
     memcpy(run.message + run.message_bytes - sizeof stamp, &stamp, sizeof stamp);
-    pn_delivery(link, pn_dtag((const char *)&stamp.sequence, sizeof stamp.sequence));
+    pn_delivery_t *delivery = pn_delivery(link, pn_dtag((const char *)&stamp.sequence, sizeof stamp.sequence));
+    pn_delivery_set_context(delivery, (void *)(intptr_t)(due * 1e6));
     pn_link_send(link, run.message, run.message_bytes);
     pn_link_advance(link);
   }
@@ -137,20 +147,40 @@ static void check_message(pn_link_t *link) {
 }
 
 static void on_delivery(pn_link_t *link, pn_delivery_t *delivery) {
+  double elapsed = run.now - run.start - options.warmup;
+  bool is_counted = elapsed >= 0 && elapsed < options.time;
   if (options.is_producer) {
     if (!pn_delivery_settled(delivery)) return;
     run.refused += pn_delivery_remote_state(delivery) != PN_ACCEPTED;
+    long us = (long)(run.now * 1e6) - (intptr_t)pn_delivery_get_context(delivery);
+    latencies[us < MAX_LATENCY_US ? us : MAX_LATENCY_US] += is_counted;
   } else {
     if (!pn_delivery_readable(delivery) || pn_delivery_partial(delivery)) return;
     check_message(link);
     pn_delivery_update(delivery, PN_ACCEPTED);
   }
   pn_delivery_settle(delivery);
-  double elapsed = run.now - run.start - options.warmup;
-  run.counted += elapsed >= 0 && elapsed < options.time;
+  run.counted += is_counted;
   run.total++;
   run.last_progress = run.now;
   pump(link);
+}
+
+// Wakes the connection whenever a message is due. The proactor's own timer counts in whole milliseconds.
+static void *pace(void *connection) {
+  for (long number = 0; number < (options.warmup + options.time + options.cooldown) * options.rate; number++) {
+    double due = run.start + number / options.rate;
+    struct timespec at = {(time_t)due, (long)((due - (time_t)due) * 1e9)};
+    clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &at, NULL);
+    pn_connection_wake(connection);
+  }
+  return NULL;
+}
+
+static long percentile_us(double share) {
+  long us = 0;
+  for (long seen = latencies[0]; options.is_producer && seen < share * run.counted;) seen += latencies[++us];
+  return us;
 }
 
 static void follow_orders(void) {
@@ -160,6 +190,9 @@ static void follow_orders(void) {
     if (sscanf(line, "start %lf", &run.start) == 1) {
       run.last_progress = run.start /= 1e9;
       for (int index = 0; index < run.links; index++) pn_connection_wake(run.connections[index]);
+      pthread_t pacer;
+      bool is_paced = options.is_producer && options.rate > 0;
+      if (is_paced && pthread_create(&pacer, NULL, pace, run.connections[0])) fail("cannot start a thread");
     } else if (sscanf(line, "expect %ld", &run.expected) != 1) {
       printf("count %ld\n", run.total);
     }
@@ -205,8 +238,10 @@ int main(int argc, char **argv) {
     pn_proactor_done(proactor, batch);
   }
   printf("{\"%s\": {\"total\": %ld, \"counted\": %ld, \"per_second\": %f, \"message_bytes\": %zu, "
+         "\"confirm_us\": {\"count\": %ld, \"p50\": %ld, \"p99\": %ld, \"p99_9\": %ld}, "
          "\"violations\": {\"reordered\": %ld, \"corrupt\": %ld, \"refused\": %ld}}}\n",
          options.is_producer ? "producer" : "consumer", run.total, run.counted, run.counted / options.time,
-         run.message_bytes, run.reordered, run.corrupt, run.refused);
+         run.message_bytes, run.counted, percentile_us(0.5), percentile_us(0.99), percentile_us(0.999),
+         run.reordered, run.corrupt, run.refused);
   return run.reordered + run.corrupt + run.refused > 0;
 }

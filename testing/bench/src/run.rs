@@ -12,9 +12,6 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// Seconds after the measured ones in which system calls are counted.
-const COOLDOWN: f64 = 3.0;
-
 #[derive(Args)]
 pub(crate) struct Options {
     /// B1 to B6, tx for B5 and B6, or single cases such as B2-1k
@@ -26,12 +23,18 @@ pub(crate) struct Options {
     /// Another `packhorse` binary to compare with, under the same load generator
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
-    /// Generate the load of B1 to B3 with Qpid Proton C
+    /// Generate the load of B1 to B4 with Qpid Proton C
     #[arg(long)]
     proton: bool,
     /// An argument of `packhorse serve`, may be repeated
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
+    /// Replaces --serve for the baseline, may be repeated
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true, requires = "baseline")]
+    baseline_serve: Option<Vec<String>>,
+    /// Seconds after each measurement in which system calls are counted; below 1, they are not
+    #[arg(long, default_value_t = 3.0)]
+    cooldown: f64,
     /// The folder of the peers' scripts
     #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
     peers: PathBuf,
@@ -79,8 +82,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if options.report && cases.iter().any(Case::transacted) && !cases.iter().all(Case::transacted) {
         return Err("B1 to B4 have a report, and B5 and B6 another one: take either with --report".into());
     }
-    if options.proton && cases.iter().any(|case| case.transacted() || case.rate != Rate::Window) {
-        return Err("--proton supports only B1, B2 and B3".into());
+    if options.proton && cases.iter().any(Case::transacted) {
+        return Err("--proton supports only B1 to B4".into());
     }
     let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
     let generator = if options.proton { proton::build(scratch.path())? } else { options.broker.clone() };
@@ -148,8 +151,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 
 fn systems(options: &Options) -> Result<Vec<System>, String> {
     let mut systems = vec![System::Ours { binary: options.broker.clone(), arguments: options.serve.clone() }];
-    systems
-        .extend(options.baseline.clone().map(|binary| System::Baseline { binary, arguments: options.serve.clone() }));
+    let arguments = options.baseline_serve.as_ref().unwrap_or(&options.serve).clone();
+    systems.extend(options.baseline.clone().map(|binary| System::Baseline { binary, arguments }));
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
@@ -171,7 +174,7 @@ fn one(
     let times = Times {
         warm_up: options.warmup.unwrap_or(system.warm_up_seconds()),
         measured: options.seconds.unwrap_or(case.seconds),
-        cooldown: COOLDOWN,
+        cooldown: options.cooldown,
     };
     let mut left = options.again;
     loop {

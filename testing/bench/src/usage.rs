@@ -113,7 +113,7 @@ pub(crate) fn memory_mib(pids: &[u32], label: &str) -> f64 {
 /// System calls of a slice of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Calls {
-    /// fsync and fdatasync.
+    /// fsync, fdatasync, and io_uring_enter, with which Packhorse submits one synchronous write.
     pub(crate) flushes: u64,
     /// All.
     pub(crate) all: u64,
@@ -122,7 +122,7 @@ pub(crate) struct Calls {
 /// Counts the system calls of these processes for a while. `None`: this machine has neither perf with its tracepoints nor strace.
 pub(crate) fn calls(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     let list = pids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-    let events = "syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync,raw_syscalls:sys_enter";
+    let events = "syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync,syscalls:sys_enter_io_uring_enter,raw_syscalls:sys_enter";
     let mut perf = Command::new("perf");
     perf.args(["stat", "-x", ";", "-e", events, "-p", &list, "--", "sleep", &time.as_secs_f64().to_string()]);
     // perf counts on standard error, and what `sleep` says is of no use.
@@ -158,7 +158,7 @@ fn parse_perf(text: &str) -> Option<Calls> {
         let line = text.lines().find(|line| line.split(';').nth(2) == Some(event))?;
         line.split(';').next()?.parse::<u64>().ok()
     };
-    let flushes = count("syscalls:sys_enter_fsync")? + count("syscalls:sys_enter_fdatasync")?;
+    let flushes = count("syscalls:sys_enter_fsync")? + count("syscalls:sys_enter_fdatasync")? + count("syscalls:sys_enter_io_uring_enter").unwrap_or(0);
     Some(Calls { flushes, all: count("raw_syscalls:sys_enter")? })
 }
 
@@ -176,7 +176,7 @@ fn parse_strace(table: &str) -> Option<Calls> {
         }
         any = true;
         calls.all += count;
-        if matches!(*name, "fsync" | "fdatasync") {
+        if matches!(*name, "fsync" | "fdatasync" | "io_uring_enter") {
             calls.flushes += count;
         }
     }
