@@ -37,6 +37,9 @@ pub(crate) struct Options {
     /// The binary of the broker and the load generator
     #[arg(long, env = "PACKHORSE_BIN")]
     broker: PathBuf,
+    /// Another `packhorse` binary to compare the throughput with
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
     /// The folder of the peers' scripts
     #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
     peers: PathBuf,

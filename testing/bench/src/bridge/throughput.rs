@@ -29,6 +29,9 @@ struct Pair<'o> {
 
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut pairs = vec![Pair::start(options, options.ours())?];
+    if let Some(binary) = options.baseline.clone() {
+        pairs.push(Pair::start(options, System::Baseline { binary, arguments: Vec::new() })?);
+    }
     if options.with.iter().any(|name| name == "artemis") {
         pairs.push(Pair::start(options, System::peer(&options.peers, "artemis")?)?);
     }
@@ -56,9 +59,11 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
     for (pair, rates) in pairs.iter().zip(&rates) {
         report(&format!("{}, {ms} ms, messages/s", pair.system.name()), rates.iter().copied());
     }
-    if let [ours, theirs] = &rates[..] {
-        let ratio = report(&format!("packhorse / artemis, {ms} ms"), ours.iter().zip(theirs).map(|(a, b)| a / b));
-        print_target("at least 2", ratio >= 2.0);
+    for (Pair { system, .. }, theirs) in pairs.iter().zip(&rates).skip(1) {
+        let ratios = rates[0].iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
+        let ratio = report(&format!("packhorse / {}, {ms} ms", system.name()), ratios);
+        let target = if system.is_peer() { 2.0 } else { 0.95 };
+        print_target(&format!("at least {target}"), ratio >= target);
     }
     Ok(())
 }
