@@ -3,6 +3,7 @@
 //! Every measurement gets a fresh server with the same settings.
 
 mod raw;
+mod replicated;
 mod snapshot;
 mod takeover;
 
@@ -34,6 +35,8 @@ enum Part {
     Throughput,
     Takeover,
     Snapshot,
+    /// With two replicas, beside RabbitMQ on three nodes; needs Proton C
+    Replicated,
 }
 
 #[derive(Args)]
@@ -56,6 +59,9 @@ pub(crate) struct Options {
     /// Leave out Artemis, which needs Java and Maven
     #[arg(long)]
     no_artemis: bool,
+    /// Leave out RabbitMQ, which needs micromamba
+    #[arg(long)]
+    no_rabbitmq: bool,
     /// Queue depths at which to take over
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000])]
     messages: Vec<u64>,
@@ -71,10 +77,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     println!("{}, with {}", options.server()?.query("SELECT version()")[0], SERVER_SETTINGS.join(" "));
     options.parts.iter().try_for_each(|part| match part {
         Part::Throughput => {
-            let is_wanted = |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
-            TARGETS.into_iter().filter(|target| is_wanted(target.0)).try_for_each(|target| compare(options, target))
+            TARGETS.into_iter().filter(|target| options.wants(target.0)).try_for_each(|target| compare(options, target))
         }
         Part::Takeover => options.messages.iter().try_for_each(|messages| takeover::run(options, *messages)),
+        Part::Replicated => replicated::run(options),
         Part::Snapshot => snapshot::run(options),
     })
 }
@@ -129,6 +135,10 @@ fn artemis_throughput(options: &Options, case: &Case) -> Result<f64> {
 }
 
 impl Options {
+    fn wants(&self, name: &str) -> bool {
+        self.cases.is_empty() || self.cases.iter().any(|case| case == name)
+    }
+
     fn server(&self) -> Result<Postgres> {
         let server = Postgres::start_in(&self.dir, &SERVER_SETTINGS).ok_or("PostgreSQL is not installed")?;
         // Otherwise the new files would be written back during the measurement.
@@ -147,9 +157,13 @@ impl Options {
 
     /// Returns messages per second. Fails if a message was lost or duplicated.
     fn throughput(&self, system: &System, case: &Case, times: &Times) -> Result<f64> {
+        Ok(self.measure(&self.broker, system, case, times)?.get("per_second").unwrap_or(0.0))
+    }
+
+    fn measure(&self, generator: &Path, system: &System, case: &Case, times: &Times) -> Result<Row> {
         // The database would count as foreign load, so the noise is not judged.
         let noise = Noise { foreign_percent: f64::INFINITY, apart_percent: f64::INFINITY };
-        let settings = Settings { binary: &self.broker, dir: &self.dir, probe: 0.0, noise };
+        let settings = Settings { binary: generator, dir: &self.dir, probe: 0.0, noise };
         let (dir, mut row) = (tempfile::tempdir_in(&self.dir)?, Row::new(0, case.name, system.name()));
         match case.work {
             Work::Pipe => slot::load(&settings, system, case, None, times, dir.path(), &mut row)?,
@@ -157,7 +171,7 @@ impl Options {
         }
         match row.void {
             Some(why) => Err(format!("{} in {}: {why}", row.system, row.case).into()),
-            None => Ok(row.get("per_second").unwrap_or(0.0)),
+            None => Ok(row),
         }
     }
 }
