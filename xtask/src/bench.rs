@@ -17,11 +17,13 @@ cargo xtask bench KIND
   memory [ARGS…]         memory and restart time at depth, under steady load and at rest; includes `slow`
   slow [ARGS…]           checks that 40 slow consumers of 30 MB messages fit into 384 MiB, for each pair of protocols
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
+  keys [ARGS…]           memory of a last-value queue with 3 million keys, and of 10,000 empty queues after a restart
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time at depth and with many wildcards
   console [ARGS…]        page and scrape times with many queues and a deep one; B2 with the console open
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
+  postgres replicated    PostgreSQL with two replicas beside RabbitMQ on three nodes
   openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
@@ -59,7 +61,7 @@ impl Wanted {
                 ("packhorse-instructions", "release")
             }
             Some(word)
-                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow"]
+                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "keys"]
                     .contains(&&*word.to_lowercase()) =>
             {
                 arguments.insert(0, "scale".to_owned());

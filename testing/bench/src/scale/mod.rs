@@ -4,6 +4,7 @@ mod backlog;
 mod broker;
 mod crowd;
 mod disk;
+mod keys;
 mod memory;
 mod results;
 mod returns;
@@ -35,6 +36,8 @@ enum Part {
     Returns,
     /// Packhorse alone: 40 slow consumers of 30 MB messages, for each pair of protocols; fails above 384 MiB
     Slow,
+    /// Packhorse alone: a last-value queue with many keys, and many empty queues, before and after a restart
+    Keys,
 }
 
 #[derive(Args)]
@@ -58,7 +61,7 @@ pub(crate) struct Options {
     #[arg(long, value_parser = value_parser!(u32).range(1..=3600))]
     seconds: Option<u32>,
     /// Depth of the queue [default: 10 million for memory, 5 million for B7 and B8, 30 million for backlog, 1 million
-    /// for returns]
+    /// for returns, 3 million for keys]
     #[arg(long, value_parser = value_parser!(u32).range(100..=1_000_000_000))]
     messages: Option<u32>,
     /// Bytes per body at depth [default: 256 for memory, 1024 for B7 and B8, 64 for backlog and returns]
@@ -67,7 +70,7 @@ pub(crate) struct Options {
     /// MiB of consumed traffic in the disk cases of memory
     #[arg(long, default_value_t = 2560, value_parser = value_parser!(u32).range(320..=1 << 20))]
     traffic: u32,
-    /// Queues for B9; memory uses two sets of four times as many, up to 40,000 each
+    /// Queues for B9 and keys; memory uses two sets of four times as many, up to 40,000 each
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..=100_000))]
     queues: u32,
     /// Connections for B10 and memory
@@ -110,13 +113,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options, part: Part, system: &System, results: &mut Results) -> Result<()> {
     match part {
-        Part::Memory | Part::Backlog | Part::Returns | Part::Slow if system.is_peer() => Ok(()),
+        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Keys if system.is_peer() => Ok(()),
         Part::Memory => {
             memory::run(options, system, results).await?;
             slow::run(options, results).await
         }
         Part::Slow if options.parts.contains(&Part::Memory) => Ok(()),
         Part::Slow => slow::run(options, results).await,
+        Part::Keys => keys::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
         Part::Returns => returns::run(options, results).await,
         // The two share one backlog.
