@@ -102,7 +102,10 @@ impl System {
                 let settings = if arguments.is_empty() { "defaults".into() } else { arguments.join(" ") };
                 Ok(vec![
                     ("version".into(), version.trim().into()),
-                    ("confirm".into(), "a synchronous write of the record, or an fdatasync that covers it, has completed".into()),
+                    (
+                        "confirm".into(),
+                        "a synchronous write of the record, or an fdatasync that covers it, has completed".into(),
+                    ),
                     ("settings".into(), settings),
                 ])
             }

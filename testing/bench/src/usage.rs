@@ -158,7 +158,9 @@ fn parse_perf(text: &str) -> Option<Calls> {
         let line = text.lines().find(|line| line.split(';').nth(2) == Some(event))?;
         line.split(';').next()?.parse::<u64>().ok()
     };
-    let flushes = count("syscalls:sys_enter_fsync")? + count("syscalls:sys_enter_fdatasync")? + count("syscalls:sys_enter_io_uring_enter").unwrap_or(0);
+    let flushes = count("syscalls:sys_enter_fsync")?
+        + count("syscalls:sys_enter_fdatasync")?
+        + count("syscalls:sys_enter_io_uring_enter").unwrap_or(0);
     Some(Calls { flushes, all: count("raw_syscalls:sys_enter")? })
 }
 

@@ -29,7 +29,8 @@ async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f6
     let url = broker.running.http().ok_or("only Packhorse takes commands")?;
     text(Command::new(&options.broker).args(["queue", "create", QUEUE, "--last-value-key", "key", "--url", url]))?;
     let (size, updates) = (options.size.unwrap_or(256), keys / 10);
-    let messages = (0..keys + updates).map(|number| numbered(number, size).with_property("key", i64::from(number % keys)));
+    let messages =
+        (0..keys + updates).map(|number| numbered(number, size).with_property("key", i64::from(number % keys)));
     broker.session().await?.producer(QUEUE).await?.send_all(messages).await?;
     broker.idle_rss_kib().await?;
     let filling_mib = broker.peak_rss_mib()?;
