@@ -20,6 +20,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { sql: include_str!("../migrations/0007_pages.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0008_fsync.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0009_catalog.sql"), additive: true },
+    Migration { sql: include_str!("../migrations/0010_replica_state.sql"), additive: true },
 ];
 
 /// The schema version that this build writes.

@@ -15,15 +15,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// How long the checkpointer gets to apply a reload, before a waiting commit counts as evidence.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// A replica's position is visible to members of `pg_read_all_stats`, and to everybody if it has a slot.
-const STATE: &str = "
-    SELECT current_setting('synchronous_standby_names') <> '' AS is_configured,
-        date_part('epoch', clock_timestamp() - pg_conf_load_time()) AS reload_age,
-        NOT pg_is_in_recovery() AND EXISTS (SELECT FROM packhorse.tip WHERE node = $1 AND block = $2) AS has_block,
-        CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() - '0/0' END::int8 AS flushed,
-        ARRAY(SELECT (coalesce(sender.flush_lsn, slot.confirmed_flush_lsn, slot.restart_lsn) - '0/0')::int8
-            FROM pg_stat_get_wal_senders() sender LEFT JOIN pg_get_replication_slots() slot ON active_pid = pid)
-            AS positions";
+const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
 
 /// Polls for a commit that waits for a replica. A role can see that of its own sessions. The reference to `look` makes
 /// the server repeat the subquery.
