@@ -263,3 +263,8 @@ impl Drop for Broker {
 pub(crate) fn pause(time: Duration) {
     std::thread::sleep(time);
 }
+
+/// Returns the setting for each way to flush the journal that this system allows. The first one is io_uring, if any is.
+pub fn flush_paths() -> &'static [&'static str] {
+    &["data.io=io_uring", "data.io=threads"][usize::from(packhorse_os::WriteRing::new(0).is_err())..]
+}

@@ -28,7 +28,7 @@ pub mod transact;
 mod wire;
 
 pub use books::{Books, Receipt};
-pub use broker::{Broker, Ended, serve};
+pub use broker::{Broker, Ended, flush_paths, serve};
 pub use load::{Again, Consumer, Producer};
 pub use pair::Pair;
 pub use peer::{Heard, OPEN, Peer};

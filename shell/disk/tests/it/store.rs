@@ -486,3 +486,37 @@ fn a_directory_of_another_version_is_refused() {
     let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {})).err().expect("no STORE file");
     assert_eq!(error.exit_code(), 65, "{error}");
 }
+
+#[test]
+fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut s = open(dir.path());
+    if !s.store.suits_direct_writes() || s.store.enable_direct_writes(&mut s.shards, |why| panic!("{why}")).is_err() {
+        return println!("SKIPPED: this needs io_uring, and ext4 or XFS");
+    }
+    let content = |sequence: u64| vec![sequence as u8; if sequence.is_multiple_of(17) { 150_000 } else { 3_000 }];
+    let (shard, mut events) = (usize::from(QueueId(1).owner(2).0), Vec::new());
+    for sequence in 1..=100 {
+        let mut batch = Batch::default();
+        if sequence == 1 {
+            create(&mut batch, 1);
+        }
+        enqueue(&mut batch, 1, sequence, &content(sequence));
+        let durable = Event::Durable { up_to: s.shards[shard].submit(batch) };
+        while !events.contains(&durable) {
+            std::thread::yield_now();
+            s.shards[shard].poll(&mut events);
+        }
+        // The read also brings the place of the next block into the page cache.
+        let loaded = s.load(shard, 1, 100);
+        let (at, length) = loaded.bodies.last().unwrap().range.unwrap();
+        assert_eq!(loaded.buffer[at as usize..][..length as usize], content(sequence));
+    }
+    // A shard that ends during a write must still report it.
+    let mut batch = Batch::default();
+    enqueue(&mut batch, 1, 101, b"last");
+    s.shards[shard].submit(batch);
+    drop(s.shards);
+    s.store.shutdown().unwrap();
+    assert_eq!(open(dir.path()).report.messages, 101);
+}

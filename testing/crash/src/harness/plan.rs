@@ -22,6 +22,8 @@ const SPREAD: usize = 3;
 const LINKS: usize = 2;
 /// One run in this many uses third-party clients.
 const FOREIGN_EACH: u64 = 4;
+/// One run in this many flushes only with threads. The others use them for large blocks.
+const THREADS_EACH: u64 = 5;
 
 /// The implementation of the producers and consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +84,8 @@ impl Plan {
         }
         let delivery_limit = [2, 4, 10][random.below(3)];
         settings.push(format!("queues.delivery_limit={delivery_limit}"));
+        let paths = crate::flush_paths();
+        settings.push(paths[usize::from(seed.is_multiple_of(THREADS_EACH)) % paths.len()].into());
         Plan {
             seed,
             kills,

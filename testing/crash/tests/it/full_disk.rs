@@ -5,7 +5,7 @@
 use crate::storage::{SmallDisk, take_all_and_judge};
 use packhorse_client_core::transaction::flags;
 use packhorse_crash::transact::{Answer, Bench, QUEUE};
-use packhorse_crash::{Broken, Broker, Producer};
+use packhorse_crash::{Broken, Broker, Producer, flush_paths};
 use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -69,6 +69,10 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
 
 #[test]
 fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles() {
+    flush_paths().iter().for_each(|path| fill_and_empty(path));
+}
+
+fn fill_and_empty(flush_path: &str) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let given = std::env::var_os("PACKHORSE_SMALL_DISK").map(|disk| std::os::unix::fs::symlink(disk, &data).unwrap());
@@ -77,7 +81,7 @@ fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles()
         return;
     }
     let filler = data.join("filler");
-    let mut bench = Bench::new(dir.path(), &[]);
+    let mut bench = Bench::new(dir.path(), &["--set", flush_path]);
     for cycle in 0..10 {
         let (by_another, size) = (cycle % 2 == 1, [100_000, 5_000, 1_100_000][cycle % 3]);
         let (branch, commit) = (format!("branch-{cycle}"), cycle % 4 < 2);

@@ -5,7 +5,7 @@
 //! and what survives.
 
 use packhorse_crash::power::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side};
-use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, Random, serve};
+use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, Random, flush_paths, serve};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -27,6 +27,7 @@ struct Stage {
     confirmed: Arc<AtomicU64>,
     /// The broker runs that ended in a graceful shutdown.
     orderly: Vec<u32>,
+    flush_path: &'static str,
 }
 
 type Work<T> = JoinHandle<(T, Result<(), Broken>)>;
@@ -50,7 +51,15 @@ impl Stage {
             Producer::new(3, "orders", 3, 1_200_000),
         ];
         let consumer = Consumer::new("orders", 300);
-        Some(Stage { dir, layer, producers, consumer, confirmed: Arc::default(), orderly: Vec::new() })
+        Some(Stage {
+            dir,
+            layer,
+            producers,
+            consumer,
+            confirmed: Arc::default(),
+            orderly: Vec::new(),
+            flush_path: "data.io=threads",
+        })
     }
 
     /// Returns the broker's command. Small segments and frequent checkpoints make it create, recycle and write many
@@ -59,7 +68,10 @@ impl Stage {
         let data = self.layer.path().join("data");
         let data = data.to_str().expect("a path of letters");
         let flags = ["--data", data, "--shards", "2", "--set", "data.segment_bytes=2097152"];
-        serve(self.dir.path(), &[&flags[..], &["--set", "data.checkpoint_bytes=4194304"]].concat())
+        serve(
+            self.dir.path(),
+            &[&flags[..], &["--set", "data.checkpoint_bytes=4194304", "--set", self.flush_path]].concat(),
+        )
     }
 
     fn start(&self) -> Broker {
@@ -285,6 +297,22 @@ fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
             stage.layer.lose();
         }
     }
+    stage.finish();
+}
+
+#[test]
+fn small_direct_writes_survive_power_cuts_and_failures() {
+    let (Some(mut stage), &[io_uring, _]) = (Stage::new(), flush_paths()) else {
+        return println!("SKIPPED: this needs FUSE and io_uring");
+    };
+    stage.producers = vec![Producer::new(1, "orders", 10, 200), Producer::new(2, "orders", 10, 2_000)];
+    stage.flush_path = io_uring;
+    for (op, pages) in [(Faulty::Sync, Pages::Dropped), (Faulty::Sync, Pages::Dirty), (Faulty::Write, Pages::Dirty)] {
+        stage.live_and_lose();
+        fail_under_load(&mut stage, fault(op, "journal/", 1, pages));
+    }
+    let log = stage.start().log();
+    assert!(log.contains("flushed through io_uring") && !log.contains("flushed by threads"), "{log}");
     stage.finish();
 }
 
