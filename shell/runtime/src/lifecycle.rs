@@ -3,7 +3,7 @@
 //! Start-up: bind ports, serve HTTP, open the store, recover the shards, accept AMQP, announce readiness. Shutdown:
 //! withdraw readiness, stop the shards, stop HTTP, close the store.
 
-use crate::allocator::{RELEASE_INTERVAL, release_free_memory};
+use crate::allocator::{RELEASE_INTERVAL, release_all_free_memory, release_free_memory};
 use crate::backend::{Backend, OpenContext, Opened, Services};
 use crate::config::{ServeConfig, broker_options};
 use crate::exit::ExitReason;
@@ -193,6 +193,7 @@ impl Running {
     }
 
     fn serve(&self, config: &ServeConfig) -> Result<(), ExitReason> {
+        release_all_free_memory();
         self.node.enter(Phase::Ready);
         let mut file = config.ready_file.as_deref().map(|path| ReadyFile::create(path, &self.ready)).transpose()?;
         self.ready.announce();

@@ -1,5 +1,6 @@
 //! The shard threads, and what they report to the rest of the process.
 
+use crate::allocator::release_all_free_memory;
 use crate::backend::Backend;
 use crate::clock;
 use crate::config::ServeConfig;
@@ -149,9 +150,14 @@ pub(crate) fn spawn<B: Backend>(
 }
 
 fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
-    let mut logged = Instant::now();
+    let (mut logged, mut queues) = (Instant::now(), 0);
+    release_all_free_memory();
     loop {
         let progress = shard.recover_step(clock::now(origin));
+        // A table that grows into freed pages would keep its unused capacity resident.
+        if std::mem::replace(&mut queues, progress.queues) != progress.queues || progress.done {
+            release_all_free_memory();
+        }
         if progress.done {
             return;
         }
