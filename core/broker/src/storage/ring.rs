@@ -80,6 +80,8 @@ const SPARE_FROM_BYTES: usize = 16 << 10;
 const LOAD_BYTES: u64 = 320 << 10;
 /// The largest buffer made ahead.
 const LARGEST_BYTES: usize = 1 << 20;
+/// Enough for the batches and loads in flight.
+const LEAST_BYTES: u64 = 8 << 20;
 /// What the cache may hold beyond twice the claims.
 const UNCLAIMED_BYTES: u64 = 4 << 20;
 
@@ -133,9 +135,11 @@ impl Ring {
         }
     }
 
-    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator.
+    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator. What exceeds
+    /// the whole budget displaces the rest of the cache, down to [`LEAST_BYTES`].
     pub(super) fn reserve(&mut self, bytes: u64) {
-        self.reserved = self.budget / 4 + bytes.min(self.budget / 2);
+        let excess = bytes.saturating_sub(self.budget).min((self.budget / 4).saturating_sub(LEAST_BYTES));
+        self.reserved = self.budget / 4 + bytes.min(self.budget / 2) + excess;
     }
 
     /// Adds a claim that lapses with the newest buffer. Returns that buffer's number.
