@@ -2,7 +2,7 @@
 //!
 //! A mark is durable before the first dispatch from its range; the next range is marked half-way
 //! through the current one, so that a steady flow waits for no flush of its own. A fast flow uses several ranges
-//! during one flush, so it marks further ahead.
+//! during one flush, so it marks further ahead. So does a flow that keeps waiting for its marks, because the store is slow.
 
 mod single;
 
@@ -28,6 +28,9 @@ const RANGES_AT_ONCE: u64 = 16;
 
 /// The interval over which the rate of dispatch is measured.
 const PACE_INTERVAL_US: u64 = 100_000;
+/// What a late mark adds to the lateness, which loses 1 per interval.
+const LATENESS_STEP: u8 = 4;
+const MAX_LATENESS: u8 = 24;
 
 /// Counts the ranges dispatched in the current interval and in the one before.
 #[derive(Debug, Default)]
@@ -35,18 +38,28 @@ struct Pace {
     interval: u32,
     current: u16,
     previous: u16,
+    /// Grows with each range whose mark came too late, and shrinks with time.
+    lateness: u8,
+    is_late: bool,
 }
 
 impl Pace {
-    /// Counts a range. Returns how many more are dispatched in a quarter of an interval, which outlasts most flushes.
+    /// Counts a range. Returns how many more to mark: those of a quarter of an interval, which outlasts most flushes, or
+    /// more while marks are late.
     fn observe(&mut self, now_us: u64) -> u64 {
         let interval = (now_us / PACE_INTERVAL_US) as u32;
         if interval != self.interval {
             let previous = if interval == self.interval.wrapping_add(1) { self.current } else { 0 };
-            *self = Pace { interval, current: 0, previous };
+            let idle = interval.wrapping_sub(self.interval).try_into().unwrap_or(u8::MAX);
+            *self = Pace { interval, current: 0, previous, lateness: self.lateness.saturating_sub(idle), ..*self };
         }
         self.current = self.current.saturating_add(1);
-        u64::from(self.previous / 4).min(RANGES_AT_ONCE / 2 - 1)
+        if core::mem::take(&mut self.is_late) {
+            self.lateness = (self.lateness + LATENESS_STEP).min(MAX_LATENESS);
+        }
+        // Every consumer waits for its first marks.
+        let lateness = self.lateness.saturating_sub(2 * LATENESS_STEP);
+        u64::from(self.previous / 4).max(lateness.into()).min(RANGES_AT_ONCE / 2 - 1)
     }
 }
 
@@ -70,7 +83,7 @@ impl Empty for Ranges {
         pending: VecDeque::new(),
         current: None,
         ahead_of: None,
-        pace: Pace { interval: 0, current: 0, previous: 0 },
+        pace: Pace { interval: 0, current: 0, previous: 0, lateness: 0, is_late: false },
     };
 }
 
@@ -186,7 +199,7 @@ impl Marks {
     #[inline]
     pub(crate) fn on_stored(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
         if entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0 {
-            self.mark(entries, sequence, turn);
+            self.mark_many(entries, sequence, 0, turn);
         }
     }
 
@@ -214,8 +227,9 @@ impl Marks {
         }
     }
 
-    /// Sees to it that the range of `sequence` is marked; true if the mark is in this turn's batch.
+    /// Marks the range of an entry that a consumer is waiting for. Returns whether the mark is in this turn's batch.
     pub(crate) fn mark(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
+        self.ranges.pace.is_late = true;
         self.mark_many(entries, sequence, entries.consumers().credit(), turn)
     }
 
@@ -285,6 +299,16 @@ impl Marks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_marks_lengthen_the_lead_until_the_flow_pauses() {
+        let mut pace = Pace::default();
+        let leads = [0, 60, 120, 180, 240, 5_000].map(|ms| {
+            pace.is_late = true;
+            pace.observe(ms * 1000)
+        });
+        assert_eq!(leads, [0, 0, 3, 7, 7, 0]);
+    }
 
     #[test]
     fn adjacent_and_overlapping_marks_share_one_entry() {
