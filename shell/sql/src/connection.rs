@@ -86,20 +86,40 @@ impl Connection {
 
     /// Runs one statement. A commit whose wait for a replica was canceled fails with [`ErrorKind::Unavailable`].
     pub async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
+        Ok(self.query_ahead(sql, params, None).await?.0)
+    }
+
+    /// Like [`Connection::query`]. Outside a transaction it sends `next` without waiting for the reply, and also returns its
+    /// row. The server runs `next` after the commit. Without a row, the caller must run it again.
+    pub(crate) async fn query_ahead(
+        &mut self,
+        sql: &str,
+        params: &[Param<'_>],
+        next: Option<(&str, &[Param<'_>])>,
+    ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let may_repeat = !self.in_transaction;
-        match self.query_once(sql, params).await {
+        match self.query_once(sql, params, next.filter(|_| may_repeat)).await {
             Err(error) if error.hit_time_limit && may_repeat => {
                 self.begin().await?;
-                let rows = self.query_once(sql, params).await?;
+                let rows = self.query_once(sql, params, None).await?;
                 self.commit().await.map(|()| rows)
             }
             result => result,
         }
     }
 
-    async fn query_once(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
+    async fn query_once(
+        &mut self,
+        sql: &str,
+        params: &[Param<'_>],
+        next: Option<(&str, &[Param<'_>])>,
+    ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
-        let rows = self.watch(&session.label, &mut session.socket, session.client.query_typed(sql, params)).await?;
+        let client = &session.client;
+        let second = async { Ok(async { client.query_typed(next?.0, next?.1).await.ok()?.pop() }.await) };
+        // A statement is sent when its future is first polled.
+        let both = async { tokio::try_join!(biased; client.query_typed(sql, params), second) };
+        let rows = self.watch(&session.label, &mut session.socket, both).await?;
         self.keep_session(session, in_transaction);
         Ok(rows)
     }

@@ -21,12 +21,19 @@ pub struct Fence {
     connection: Connection,
     /// When the last successful search for a commit that waits for a replica began.
     wait_seen: Option<Instant>,
+    /// The state of the replicas right after the last block, if it was read in the same round trip.
+    replicas: Option<Row>,
 }
 
 impl Fence {
     /// Connects when it is first used.
     pub fn new(lease: &Lease) -> Fence {
-        Fence { lease: lease.clone(), connection: Connection::new(lease.database(), "writer"), wait_seen: None }
+        Fence {
+            lease: lease.clone(),
+            connection: Connection::new(lease.database(), "writer"),
+            wait_seen: None,
+            replicas: None,
+        }
     }
 
     /// Runs `sql` as the next block, and returns when that is durable. The statement must begin by calling
@@ -108,8 +115,12 @@ impl Fence {
             if self.lease.replication() != Replication::Sync {
                 return Ok(());
             }
-            let verdict = check.run(&mut self.connection, &self.lease, *tip, sent, self.wait_seen).await?;
-            match verdict {
+            let params: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&*tip, Type::INT8)];
+            let state = match self.replicas.take() {
+                Some(state) => state,
+                None => self.connection.query_one(replica::STATE, &params).await?,
+            };
+            match check.judge(&state, sent, self.wait_seen)? {
                 Verdict::Counts => return Ok(()),
                 Verdict::Pause(pause) => tokio::time::sleep(pause).await,
                 Verdict::Watch => Box::pin(self.watch_commits(tip)).await?,
@@ -142,7 +153,10 @@ impl Fence {
     async fn send(&mut self, tip: i64, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
         let (node, holder) = (self.lease.node(), self.lease.holder());
         let fence: [Param<'_>; 3] = [(&node, Type::INT4), (&holder, Type::UUID), (&tip, Type::INT8)];
-        self.connection.query(sql, &[&fence, params].concat()).await.map(drop)
+        let block: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
+        let check = (self.lease.replication() == Replication::Sync).then_some((replica::STATE, &block[..]));
+        self.replicas = self.connection.query_ahead(sql, &[&fence, params].concat(), check).await?.1;
+        Ok(())
     }
 
     /// Returns the block to continue from after a failed attempt on top of `tip`.

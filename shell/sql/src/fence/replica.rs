@@ -6,16 +6,17 @@
 //! replica must also be seen to have the commit. If the role cannot see that, a commit must first be seen to wait, which
 //! shows that the checkpointer has applied the setting.
 
-use crate::{Connection, Database, Error, ErrorKind, Lease, Param};
+use crate::{Connection, Database, Error, ErrorKind};
 use std::time::{Duration, Instant};
-use tokio_postgres::types::Type;
+use tokio_postgres::Row;
 
 /// How long after a reload a commit needs evidence that it has waited.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// How long the checkpointer gets to apply a reload, before a waiting commit counts as evidence.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
+/// Takes the node and the number of the block.
+pub(super) const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
 
 /// Polls for a commit that waits for a replica. A role can see that of its own sessions. The reference to `look` makes
 /// the server repeat the subquery.
@@ -49,17 +50,8 @@ pub(super) struct ReplicaCheck {
 }
 
 impl ReplicaCheck {
-    /// Checks the commit of `block`, which was sent at `sent`. `wait_seen` is when a commit was last seen to wait.
-    pub(super) async fn run(
-        &mut self,
-        connection: &mut Connection,
-        lease: &Lease,
-        block: i64,
-        sent: Instant,
-        wait_seen: Option<Instant>,
-    ) -> Result<Verdict, Error> {
-        let params: [Param<'_>; _] = [(&lease.node(), Type::INT4), (&block, Type::INT8)];
-        let state = connection.query_one(STATE, &params).await?;
+    /// Judges a commit that was sent at `sent` by the [`STATE`] after it. `wait_seen` is when a commit was last seen to wait.
+    pub(super) fn judge(&mut self, state: &Row, sent: Instant, wait_seen: Option<Instant>) -> Result<Verdict, Error> {
         let positions: Vec<Option<i64>> = state.get("positions");
         let unconfirmed = |why| Err(ErrorKind::Unavailable.error(format!("store.replication is sync, but {why}")));
         if !state.get::<_, bool>("is_configured") {
