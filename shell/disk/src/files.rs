@@ -1,6 +1,7 @@
 //! Runs the journal's disk operations on the files of a data directory.
 
 use crate::descriptors::Descriptors;
+use crate::head::HeadFile;
 use crate::read_only::{ReadOnlyFiles, other};
 use bytes::Bytes;
 use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume};
@@ -11,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 /// Slices of one system call; the system's limit.
@@ -35,8 +37,10 @@ pub fn watch(probe: Probe) {
 #[derive(Debug)]
 pub struct Files {
     open: Descriptors,
-    /// The block that `HEAD` names. The lock keeps one flusher from overwriting the later block of the other.
-    head_block: Mutex<u64>,
+    /// The lock keeps one flusher from overwriting the later block of the other.
+    head: Mutex<HeadFile>,
+    /// Whether spare segments are filled past the page cache.
+    fills_directly: AtomicBool,
 }
 
 /// The open files that a shard needs for direct writes to one segment.
@@ -58,7 +62,7 @@ pub(crate) fn io_error(error: io::Error) -> IoError {
 impl Files {
     /// The files under `dir`.
     pub fn new(dir: &Path) -> Files {
-        Files { open: Descriptors::new(dir), head_block: Mutex::new(0) }
+        Files { open: Descriptors::new(dir), head: Mutex::default(), fills_directly: false.into() }
     }
 
     /// Runs one operation to its end.
@@ -77,14 +81,28 @@ impl Files {
         self.open.root().cloned().map(ReadOnlyFiles::new)
     }
 
-    /// Records the durable end of the log. After a failure the older record stands, which is still true.
-    /// With `direct`, no file is opened.
+    /// Records the durable end of the log. With `direct`, no file is opened.
     pub(crate) fn record_head(&self, head: LogHead, direct: Option<&DirectSegment>) {
         let file = direct.map_or_else(|| self.open.file(FileName::Head).ok(), |segment| segment.head.clone());
-        let (Some(file), DiskOp::Write { offset, pieces, .. }) = (file, head.write()) else { return };
-        let mut recorded = self.head_block.lock().expect("no thread panics here");
-        if head.block() > *recorded && write_all(&file, offset, &pieces).is_ok() {
-            *recorded = head.block();
+        file.iter().for_each(|file| self.head.lock().expect("no thread panics here").record(file, head));
+    }
+
+    /// Chooses the cheaper ways to write that a file system allows if it overwrites in place.
+    pub(crate) fn prepare_direct_writes(&self) {
+        if let (true, Ok(file)) = (self.suits_direct_writes(), self.open.file(FileName::Head)) {
+            self.head.lock().expect("no thread panics here").map(&file);
+            self.fills_directly.store(true, Relaxed);
+        }
+    }
+
+    /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses direct I/O.
+    fn fill_directly(&self, name: FileName, offset: u64, pieces: &[Bytes]) -> io::Result<bool> {
+        let mut buffer = vec![0; pieces.iter().map(Bytes::len).sum::<usize>() + packhorse_os::DIRECT_ALIGNMENT];
+        let file = self.open.open(&name.to_string(), OFlags::WRONLY | OFlags::DSYNC | packhorse_os::DIRECT);
+        match file.and_then(|file| file.write_all_at(packhorse_os::gather_aligned(&mut buffer, pieces), offset)) {
+            // A spare that somebody has deleted is still open, and is missed when it is renamed.
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotFound) => Ok(false),
+            result => result.map(|()| true),
         }
     }
 
@@ -124,6 +142,8 @@ impl Files {
                     allocate(&file, length)?;
                 }
             }
+            DiskOp::Write { name: name @ FileName::PoolTemp(_), offset, ref pieces, .. }
+                if self.fills_directly.load(Relaxed) && self.fill_directly(name, offset, pieces)? => {}
             DiskOp::Write { name, offset, pieces, sync } => {
                 let file = self.open.file(name)?;
                 write_all(&file, offset, &pieces)?;

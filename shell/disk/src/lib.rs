@@ -7,6 +7,7 @@ mod backup;
 mod descriptors;
 mod destination;
 mod files;
+mod head;
 mod lock;
 mod migration;
 mod read_only;

@@ -369,6 +369,7 @@ impl DiskStore {
         for (writer, store) in writers.collect::<io::Result<Vec<_>>>()?.into_iter().zip(shards) {
             store.direct = Some(writer);
         }
+        self.shared.files.prepare_direct_writes();
         self.shared.lock().direct.enable(on_fallback);
         Ok(())
     }

@@ -25,3 +25,17 @@ pub fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(not(target_os = "macos"))]
     file.sync_data()
 }
+
+/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's sector size, which divides this.
+pub const DIRECT_ALIGNMENT: usize = 4096;
+
+/// Copies `pieces` to the first aligned address in `buffer`, which must be [`DIRECT_ALIGNMENT`] longer than they are.
+pub fn gather_aligned<'a>(buffer: &'a mut [u8], pieces: &[impl AsRef<[u8]>]) -> &'a [u8] {
+    let start = buffer.as_ptr().align_offset(DIRECT_ALIGNMENT);
+    let mut end = start;
+    for piece in pieces.iter().map(AsRef::as_ref) {
+        buffer[end..end + piece.len()].copy_from_slice(piece);
+        end += piece.len();
+    }
+    &buffer[start..end]
+}

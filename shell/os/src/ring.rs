@@ -1,5 +1,6 @@
 //! Durable direct writes through io_uring, one at a time.
 
+use crate::{DIRECT_ALIGNMENT, gather_aligned};
 use io_uring::{IoUring, opcode, types};
 use rustix::fs::OFlags;
 use rustix::io::{Errno, ReadWriteFlags};
@@ -7,8 +8,6 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
-/// Direct I/O needs buffers, offsets and lengths that are multiples of the device's sector size.
-const ALIGNMENT: usize = 4096;
 /// The magic numbers of ext4 and XFS.
 const IN_PLACE_FILE_SYSTEMS: [i128; 2] = [0xEF53, 0x5846_5342];
 
@@ -40,7 +39,7 @@ impl WriteRing {
         }
         // A filter may allow the setup and forbid this call.
         ring.submit()?;
-        Ok(WriteRing { ring, buffer: vec![0; capacity + ALIGNMENT], is_busy: false })
+        Ok(WriteRing { ring, buffer: vec![0; capacity + DIRECT_ALIGNMENT], is_busy: false })
     }
 
     /// Returns the descriptor that is readable while a result waits.
@@ -58,14 +57,9 @@ impl WriteRing {
     #[expect(unsafe_code, reason = "the kernel reads the buffer after the call has returned")]
     pub fn write(&mut self, file: &File, offset: u64, pieces: &[impl AsRef<[u8]>], sync: bool) -> io::Result<()> {
         assert!(!std::mem::replace(&mut self.is_busy, true), "one write runs at a time");
-        let start = self.buffer.as_ptr().align_offset(ALIGNMENT);
-        let (buffer, mut length) = (&mut self.buffer[start..], 0);
-        for piece in pieces.iter().map(AsRef::as_ref) {
-            buffer[length..length + piece.len()].copy_from_slice(piece);
-            length += piece.len();
-        }
+        let buffer = gather_aligned(&mut self.buffer, pieces);
         let flags = if sync { ReadWriteFlags::DSYNC.bits().cast_signed() } else { 0 };
-        let write = opcode::Write::new(types::Fd(file.as_raw_fd()), buffer.as_ptr(), length as u32);
+        let write = opcode::Write::new(types::Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
         let entry = write.offset(offset).rw_flags(flags).build();
         // SAFETY: the buffer is neither changed nor freed while `is_busy`, which lasts until the completion is taken. The
         // kernel takes its own reference to the file in `submit`.
