@@ -7,6 +7,7 @@ mod backup;
 mod direct;
 mod flushers;
 mod maintenance;
+mod pressure;
 mod scrub;
 
 pub use backup::{Backup, BackupRefusal};
@@ -14,6 +15,7 @@ use direct::{DirectWriter, DirectWrites};
 use flushers::Flushers;
 use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
+use pressure::Pressure;
 pub use scrub::{Scrub, ScrubReport};
 
 use crate::files::Files;
@@ -108,6 +110,7 @@ struct Shared {
     flush: Condvar,
     /// Ends a flusher's polling. It is written under the lock.
     flush_wanted: AtomicBool,
+    pressure: Pressure,
     side: Condvar,
     read: Condvar,
     rest: Condvar,
@@ -159,6 +162,7 @@ impl Shared {
 
     /// Wakes the threads beside the flushers that have got work, and who waits for the store to come to rest.
     fn nudge(&self, state: &State) {
+        self.pressure.publish(&state.log);
         if state.log.side_due() {
             self.side.notify_one();
         }
@@ -181,6 +185,7 @@ impl Shared {
 
     /// Releases the lock after a change, and wakes a flusher if that calls for one.
     fn release(&self, mut state: MutexGuard<'_, State>, now: Now) {
+        self.pressure.publish(&state.log);
         let must_wake = flushers::must_wake(self, &mut state, now);
         drop(state);
         if must_wake {
@@ -310,6 +315,7 @@ impl DiskStore {
         };
         let (run, clock) = (recovery.log.run(), recovery.log.clock());
         let shared = Arc::new(Shared {
+            pressure: Pressure::of(&recovery.log),
             state: Mutex::new(State {
                 log: recovery.log,
                 stop: false,
@@ -468,7 +474,10 @@ impl Store for ShardStore {
     }
 
     fn large(&mut self, op: LargeOp) {
-        self.shared.lock().log.large(self.shard, op);
+        let mut state = self.shared.lock();
+        state.log.large(self.shard, op);
+        self.shared.pressure.publish(&state.log);
+        drop(state);
         self.shared.side.notify_one();
     }
 
@@ -519,11 +528,11 @@ impl Store for ShardStore {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.shared.lock().log.unflushed_bytes()
+        self.shared.pressure.unflushed_bytes()
     }
 
     fn capacity(&self) -> Capacity {
-        self.shared.lock().log.capacity()
+        self.shared.pressure.capacity()
     }
 
     fn status(&self) -> StoreStatus {
