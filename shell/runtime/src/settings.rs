@@ -60,7 +60,7 @@ macro_rules! settings {
 pub const SETTINGS: &[Setting] = settings! {
     "broker.name", Kind::Text, Value::Text(broker().broker_name), "Name of this broker, sent to AMQP peers as the container id; at most 255 bytes";
     "broker.shards", Kind::Count(1, 64), default_shards(), "Number of threads that own queues and connections";
-    "broker.busy_poll_us", Kind::Count(0, 10_000), Value::Number(300), "Microseconds that a busy thread polls before it sleeps, which trades CPU time for latency; 0 turns it off, as does a single core";
+    "broker.busy_poll_us", Kind::Count(0, 10_000), Value::Number(0), "Microseconds that a busy thread polls before it sleeps, which trades CPU time for latency; 0 turns it off, as does a single core";
     "broker.shutdown_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(10_000), "Time allowed for a graceful shutdown before the broker exits anyway";
     "data.dir", Kind::Text, text("./packhorse-data"), "Data directory; only one broker can use it at a time";
     "data.io", Kind::Choice(&["auto", "io_uring", "threads"]), text("auto"), "How small journal blocks are flushed; auto means io_uring with direct I/O on ext4 and XFS if the system allows it, else threads";
