@@ -54,6 +54,9 @@ pub(crate) struct Options {
     /// An argument for `packhorse serve`, such as `--serve=--set=broker.shards=4`; may be repeated
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
+    /// Replaces --serve for the baseline; may be repeated
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true, requires = "baseline")]
+    baseline_serve: Option<Vec<String>>,
     /// Rounds: each case once with each broker
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -128,8 +131,9 @@ async fn compare(
     target: f64,
     open: impl AsyncFn(&Broker) -> Result<Workload>,
 ) -> Result<()> {
+    let arguments = options.baseline_serve.as_ref().unwrap_or(&options.serve).clone();
     let (peer, target) = match options.baseline.clone() {
-        Some(binary) => (Some(System::Baseline { binary, arguments: options.serve.clone() }), MIN_OF_BASELINE),
+        Some(binary) => (Some(System::Baseline { binary, arguments }), MIN_OF_BASELINE),
         None => ((options.with != "none").then(|| System::peer(&options.peers, &options.with)).transpose()?, target),
     };
     let mut runs = Vec::new();
