@@ -217,6 +217,7 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
             } else {
                 let txn = coordinator::declare(&mut mesh[node], c, control);
                 mesh[node][c].send_in(&txn, s, Msg::new(number).bytes(), true);
+                mesh[node].run();
                 (control, mesh[node][c].request(control, &Request::Discharge(Discharge { txn_id: &txn, fail: false })))
             };
             mesh[node].run();
