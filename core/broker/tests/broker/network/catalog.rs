@@ -294,9 +294,13 @@ fn a_reconnect_carries_only_what_has_changed_and_old_tombstones_are_dropped() {
             }
             mesh.pass(601_000);
             mesh.execute(A, declaration("q0", ""));
+            isolate(mesh, B);
             mesh.join(C, "main", "secret");
+            mesh.pass(15_000);
+            assert_eq!(catalog(mesh, C).digest, catalog(mesh, A).digest);
+            assert!(catalog(mesh, C).received_total < 1_040);
             heal(mesh);
-            assert!(catalog(mesh, C).received_total < 2 * 1_040 && exists(mesh, "q0") == [true; 3]);
+            assert_eq!(exists(mesh, "q0"), [true; 3]);
         },
     );
 }
