@@ -86,7 +86,10 @@ fn choose_flush_path(config: &ServeConfig, store: &DiskStore, shards: &mut [Shar
                 return Ok(());
             }
             Err(error) if choice == "auto" => format!("io_uring is not available: {error}"),
-            Err(error) => return Err(ExitReason::system("use io_uring, which data.io requires", &error)),
+            Err(error) => {
+                let text = format!("data.io is io_uring, which is not available: {error}; set it to auto or threads");
+                return Err(ExitReason::Other(text));
+            }
         },
     };
     tracing::info!("the journal is flushed by threads, because {reason}");
