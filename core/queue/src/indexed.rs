@@ -237,6 +237,7 @@ impl IndexedEntries {
         let paged = self.paged().0;
         (self.entries.counts().live().0 - paged) * each
             + paged / 2
+            + self.matching.paged_key_bytes()
             + self.entries.histories().len() as u64 * HISTORY_BYTES
             + self.timers.len() as u64 * TIMER_BYTES
     }

@@ -12,6 +12,7 @@ mod groups;
 mod index;
 mod last_value;
 mod members;
+mod paged_keys;
 mod peers;
 mod scan;
 mod searches;
@@ -29,6 +30,7 @@ use crate::exclusions::Exclusions;
 use crate::indexed::IndexedEntries;
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
+use crate::slot::Slot;
 use alloc::boxed::Box;
 use cursor::{Position, ReadyLog};
 use groups::{Groups, Owner};
@@ -101,11 +103,16 @@ impl Matcher {
 
     pub(crate) fn recall(&mut self, level: u8, sequence: Sequence, depth: u64) {
         self.announce(Position::new(level, sequence), depth);
+        self.last_values.iter_mut().for_each(|last_values| last_values.index.invalidate());
     }
 
-    pub(crate) fn on_paged_out(&mut self, level: u8, sequence: Sequence, flags: HeadFlags, window: Window) {
-        self.grouped -= u64::from(flags.has(HeadFlags::GROUPED));
-        self.searches.indexes_mut().for_each(|index| index.page_out(Position::new(level, sequence), window));
+    pub(crate) fn on_paged_out(&mut self, slot: &Slot, window: Window) {
+        let position = Position::new(slot.packed.level(), slot.sequence);
+        self.grouped -= u64::from(slot.packed.head().flags.has(HeadFlags::GROUPED));
+        self.searches.indexes_mut().for_each(|index| index.page_out(position, window));
+        if let Some(last_values) = &mut self.last_values {
+            last_values.page_out(position, slot.packed.length() as u32);
+        }
     }
 
     pub(crate) fn on_page_loaded(&mut self) {

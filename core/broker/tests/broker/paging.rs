@@ -1,7 +1,7 @@
 //! Deep queues stay within their window. What they deliver is also checked by every test that runs in each world.
 
 use crate::coordinator::{controlled, declare, discharge};
-use crate::matching::{grouped, select, tagged};
+use crate::matching::{configure, grouped, select, tagged};
 use crate::temporary::{QUEUE, create};
 use crate::timers::{delayed, send, take};
 use crate::world::{Msg, World, each, number, paged};
@@ -181,5 +181,42 @@ fn a_purge_or_move_is_answered_when_its_temporary_queue_ends() {
         world[c].detach(creator, true);
         world.run();
         assert_eq!(ids.map(|id| world.reply(id).is_some()), [true; 2]);
+    });
+}
+
+#[test]
+fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
+    deep(|world| {
+        configure(world, "last_value_key", "x");
+        let (mut latest, mut next, mut state) = (std::collections::BTreeMap::new(), 0, 7_u64);
+        for round in 0..12 {
+            let messages = Vec::from_iter((next..next + DEPTH / 3).map(|n| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let key = if round < 4 { n } else { state >> 33 } % DEPTH;
+                latest.insert(key, n);
+                tagged(n, key).priority((n % 2) as u8).length(20 + (n % 50) as usize)
+            }));
+            next += DEPTH / 3;
+            let c = world.client("c");
+            match round % 4 {
+                1 => _ = world[c].receiver("q", 30),
+                2 => _ = world[c].browser("q", 700),
+                3 => _ = select(world, c, "x = 1500", 1),
+                _ => {}
+            }
+            send(world, "q", messages);
+            world.kill(c);
+            world.run();
+            if round % 5 == 4 {
+                world.restart();
+            }
+            run_bounded(world);
+            assert_eq!(world.counts("q").0, latest.len() as u64, "round {round}");
+            if round % 6 == 5 {
+                let mut expected = Vec::from_iter(std::mem::take(&mut latest).into_values());
+                expected.sort_by_key(|n| (n % 2 == 0, *n));
+                assert_eq!(take(world, "q"), expected);
+            }
+        }
     });
 }

@@ -101,7 +101,7 @@ impl<V: ByValue> Index<V> {
         self.paged.remove(position);
     }
 
-    fn take(&mut self, position: Position) -> Option<Digest> {
+    pub(super) fn take(&mut self, position: Position) -> Option<Digest> {
         let value = self.by_entry.remove(&position)?;
         self.by_value.remove(value, position);
         Some(value)

@@ -2,13 +2,15 @@
 
 use super::cursor::Position;
 use super::index::{Index, Prefixes};
-use super::scan::{Contents, Pause, SCAN_STEPS};
+use super::paged_keys::PagedKeys;
+use super::scan::{Contents, Pause, SCAN_STEPS, Scan};
 use super::{Digest, Matcher, Matching};
 use crate::consumers::Consumers;
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
 use crate::entries::Entries;
+use crate::history::NONE;
 use alloc::string::String;
 use packhorse_model::{QueueKind, Seed};
 use packhorse_selector::{Field, Value};
@@ -17,6 +19,23 @@ use packhorse_selector::{Field, Value};
 pub(super) struct LastValues {
     key: String,
     pub(super) index: Index<Prefixes>,
+    paged: PagedKeys,
+}
+
+impl LastValues {
+    pub(super) fn page_out(&mut self, position: Position, length: u32) {
+        if let Some(value) = self.index.take(position) {
+            self.paged.insert(value, position, length);
+        }
+    }
+}
+
+/// Returns whether the entry of a paged key is still ready and unchanged. One that has returned is indexed again.
+fn is_unchanged(scan: &Scan<'_>, position: Position) -> bool {
+    match scan.ready(position) {
+        Some(slot) => slot.packed.history == NONE,
+        None => scan.pager.contains(position.sequence()) && scan.may_be_ready(position),
+    }
 }
 
 /// Unlike the keys of a selector's index, these are exact, because equal ones delete a message.
@@ -40,6 +59,11 @@ impl Matching {
         self.last_values().is_some()
     }
 
+    #[inline]
+    pub(crate) fn paged_key_bytes(&self) -> u64 {
+        self.last_values().map_or(0, |last_values| last_values.paged.memory_bytes())
+    }
+
     /// Returns whether a ready message may turn out to be superseded.
     pub(crate) fn may_supersede(&self) -> bool {
         self.last_values().is_some_and(|last_values| last_values.index.frontier().is_some())
@@ -52,7 +76,8 @@ impl Matching {
         if key.as_ref() != self.last_values().map(|last_values| &last_values.key) {
             let mut index = Index::default();
             index.invalidate();
-            self.require_matcher(entries, consumers).last_values = key.map(|key| LastValues { key, index });
+            self.require_matcher(entries, consumers).last_values =
+                key.map(|key| LastValues { key, index, paged: PagedKeys::default() });
         }
     }
 }
@@ -62,9 +87,13 @@ impl Matching {
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
-    while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, gate, .. }), mut scan) =
+    let mut depth = Some(cx.entries.counts().live().0);
+    while let (Some(Matcher { last_values: Some(LastValues { key, index, paged }), log, gate, .. }), mut scan) =
         cx.entries.scan(contents, cx.turn.oldest_resident, &mut steps)
     {
+        if let Some(depth) = depth.take() {
+            paged.collect(depth, |position| is_unchanged(&scan, position));
+        }
         let field = Field::header(key).unwrap_or(Field::Property(key));
         let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, cx.out) {
             Ok(Some(added)) => added,
@@ -72,11 +101,15 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             Err(Pause::Yield) => return Progress::OutOfBudget,
             Err(_) => return Progress::Blocked,
         };
-        let Some(other) = index.other_entry(value, added) else { continue };
+        let paged = paged.get(value).filter(|(at, _)| *at != added && is_unchanged(&scan, *at));
+        let Some(other) = index.other_entry(value, added).or(paged.map(|(at, _)| at)) else { continue };
         let precedes =
             |at: Position| gate.as_ref().is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())));
         let age = |at: Position| (!precedes(at), at.sequence());
         let older = if age(other) < age(added) { other } else { added };
+        if let Some((_, length)) = paged.filter(|_| cx.entries.is_paged(older.sequence())) {
+            cx.entries.paging().restore_for_discard(older.level(), older.sequence(), length, cx.turn);
+        }
         cx.entries.discard(older.level(), older.place_in(cx.entries), DiscardReason::Superseded, cx.turn);
         cx.entries.counts_mut().superseded += 1;
     }

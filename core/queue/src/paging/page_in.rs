@@ -6,7 +6,7 @@ use crate::entry::State;
 use crate::input::Turn;
 use crate::relocate::Target;
 use crate::slot::Slot;
-use packhorse_model::{HeadFlags, Sequence};
+use packhorse_model::{Content, ContentFormat, EntryKey, Head, HeadFlags, Resident, Sequence};
 use packhorse_store::{LoadEntries, LoadedEntries, RecoveredEntry, Summary, Ticket};
 
 impl Paging<'_> {
@@ -85,6 +85,36 @@ impl Paging<'_> {
             None => return Some(self.write_off(&page.summary)),
         }
         Some(0)
+    }
+
+    /// Gives a paged, ready entry a slot without a load. Only its length is real, so the caller must discard it at once.
+    pub(crate) fn restore_for_discard(&mut self, level: u8, sequence: Sequence, length: u32, turn: &mut Turn<'_>) {
+        let last = self.entries.list(level).pages.covering(sequence).expect("a paged entry has a page").summary.last;
+        let mut page = self.take_page(level, last);
+        let entry = RecoveredEntry {
+            key: EntryKey { queue: self.entries.id(), sequence },
+            head: Head {
+                arrived_ms: page.summary.arrived_ms,
+                ttl_ms: 0,
+                message_format: 0,
+                priority: level,
+                flags: HeadFlags::PERSISTENT,
+                format: ContentFormat::default(),
+            },
+            content: Content::Body(Resident { buffer: 0, offset: 0, length }),
+            deliveries: 0,
+            attempts: 0,
+            suspect: None,
+            overlay: None,
+        };
+        self.pager.paged.remove(sequence);
+        self.restore(entry, &mut page.summary, turn);
+        // The answer to a load needs its page, even an empty one.
+        if page.summary.count > 0 || self.pager.loading.is_some_and(|load| (load.level, load.last) == (level, last)) {
+            self.put_page(page, turn);
+        } else if let Some(matcher) = self.matching.matcher_mut() {
+            matcher.on_page_loaded();
+        }
     }
 
     /// Moves an entry from its page into its list.

@@ -11,7 +11,7 @@ use crate::list::List;
 use crate::slot::{Flag, Slot};
 use crate::timers::Horizon;
 use alloc::vec::Vec;
-use packhorse_model::{EntryKey, Sequence};
+use packhorse_model::{EntryKey, HeadFlags, Sequence};
 use packhorse_store::{Op, Summary, Ticket};
 
 /// Slots that one call visits.
@@ -36,8 +36,7 @@ impl Paging<'_> {
         is_in_use: &impl Fn(&Entries, &Slot) -> bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        // The index of last values needs every entry.
-        let resident = if self.matching.keeps_last_values() { 0 } else { self.pager.resident(self.entries) };
+        let resident = self.pager.resident(self.entries);
         let pager = &mut **self.pager;
         pager.left = pager.left.min(resident);
         (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
@@ -115,7 +114,10 @@ impl Paging<'_> {
             State::Scheduled => !self.timers.backs_off(sequence),
             _ => false,
         };
+        // A redelivery can change a last-value key, and a group may have the entry parked.
+        let must_stay_indexed = packed.history != NONE || packed.head().flags.has(HeadFlags::GROUPED);
         is_waiting
+            && !(must_stay_indexed && self.matching.keeps_last_values())
             && packed.has(Flag::Stored)
             && ![Flag::Large, Flag::Held, Flag::Restricted].into_iter().any(|flag| packed.has(flag))
             && !self.pager.pins.values().any(|pinned| pinned.contains(sequence))
@@ -153,7 +155,7 @@ impl Paging<'_> {
         count
     }
 
-    fn drop_slot(&mut self, &Slot { sequence, ref packed }: &Slot, window: Window, turn: &mut Turn<'_>) {
+    fn drop_slot(&mut self, slot @ &Slot { sequence, ref packed }: &Slot, window: Window, turn: &mut Turn<'_>) {
         if packed.history != NONE {
             let history = self.entries.histories().get(packed.history);
             let (entry, deliveries, attempts) =
@@ -165,7 +167,7 @@ impl Paging<'_> {
             }
         }
         if let Some(matcher) = self.matching.matcher_mut().filter(|_| packed.state() == State::Available) {
-            matcher.on_paged_out(packed.level(), sequence, packed.head().flags, window);
+            matcher.on_paged_out(slot, window);
         }
         self.entries.list_mut(packed.level()).page_out(sequence);
         let pager = &mut **self.pager;

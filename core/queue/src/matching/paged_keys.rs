@@ -1,0 +1,54 @@
+//! The last-value keys of entries that were paged out, with enough to remove such an entry without loading it.
+//!
+//! A key outlives its entry, because an entry that is loaded and consumed does not know its key. Stale keys are collected
+//! once they are the majority.
+
+use super::Digest;
+use super::cursor::Position;
+use packhorse_model::SortedMap;
+
+/// 96 bits of a seeded digest.
+type Key = [u32; 3];
+
+/// Keys that one step of a collection visits.
+const SLICE: usize = 1024;
+/// Memory per key, including the free space in the map.
+const KEY_BYTES: u64 = 36;
+
+#[derive(Debug, Default)]
+pub(super) struct PagedKeys {
+    /// The position of each entry, and the length of its content.
+    entries: SortedMap<Key, ((u32, u32), u32)>,
+    /// Where the current collection continues.
+    collecting: Option<Key>,
+}
+
+fn key(value: Digest) -> Key {
+    [(value.0 >> 32) as u32, value.0 as u32, value.1 as u32]
+}
+
+impl PagedKeys {
+    pub(super) fn insert(&mut self, value: Digest, position: Position, length: u32) {
+        self.entries.insert(key(value), (position.halves(), length));
+    }
+
+    pub(super) fn get(&self, value: Digest) -> Option<(Position, u32)> {
+        self.entries.get(&key(value)).map(|&(position, length)| (Position::from_halves(position), length))
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.entries.len() as u64 * KEY_BYTES
+    }
+
+    /// Takes one step of a collection, if one is due in a queue with `depth` entries.
+    pub(super) fn collect(&mut self, depth: u64, is_current: impl Fn(Position) -> bool) {
+        if depth == 0 {
+            *self = PagedKeys::default();
+        }
+        let is_due = self.entries.len() as u64 > 2 * depth;
+        let Some(from) = self.collecting.or(is_due.then_some([0; 3])) else { return };
+        self.collecting = self.entries.range(from..).nth(SLICE).map(|(key, _)| *key);
+        let slice = from..=self.collecting.unwrap_or([u32::MAX; 3]);
+        self.entries.extract_if(slice, |_, (at, _)| !is_current(Position::from_halves(*at))).for_each(drop);
+    }
+}
