@@ -6,6 +6,7 @@
 //! pooler would pass it on to other clients.
 
 use crate::{Database, Error, ErrorKind};
+use packhorse_model::SortedMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Row};
+use tokio_postgres::{AsyncMessage, Client, Row, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// A parameter with its type. Typed parameters need no named statement, which a connection pooler could lose.
@@ -89,6 +90,19 @@ impl Connection {
         Ok(self.query_ahead(sql, params, None).await?.0)
     }
 
+    /// Has the server parse and plan a statement once for the current session, unless a pooler could lose it.
+    pub(crate) async fn prepare(&mut self, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
+        let (mut session, in_transaction) = self.take_session().await?;
+        if session.is_direct && !session.statements.contains_key(sql) {
+            let types = Vec::from_iter(params.iter().map(|(_, kind)| kind.clone()));
+            let request = session.client.prepare_typed(sql, &types);
+            let statement = self.watch(&session.label, &mut session.socket, request).await?;
+            session.statements.insert(sql.into(), statement);
+        }
+        self.keep_session(session, in_transaction);
+        Ok(())
+    }
+
     /// Like [`Connection::query`]. Outside a transaction it sends `next` without waiting for the reply, and also returns its
     /// row. The server runs `next` after the commit. Without a row, the caller must run it again.
     pub(crate) async fn query_ahead(
@@ -115,10 +129,10 @@ impl Connection {
         next: Option<(&str, &[Param<'_>])>,
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
-        let client = &session.client;
-        let second = async { Ok(async { client.query_typed(next?.0, next?.1).await.ok()?.pop() }.await) };
+        let (client, statements) = (&session.client, &session.statements);
+        let second = async { Ok(async { run(client, statements, next?.0, next?.1).await.ok()?.pop() }.await) };
         // A statement is sent when its future is first polled.
-        let both = async { tokio::try_join!(biased; client.query_typed(sql, params), second) };
+        let both = async { tokio::try_join!(biased; run(client, statements, sql, params), second) };
         let rows = self.watch(&session.label, &mut session.socket, both).await?;
         self.keep_session(session, in_transaction);
         Ok(rows)
@@ -184,6 +198,18 @@ impl Connection {
     }
 }
 
+async fn run(
+    client: &Client,
+    statements: &SortedMap<String, Statement>,
+    sql: &str,
+    params: &[Param<'_>],
+) -> Result<Vec<Row>, tokio_postgres::Error> {
+    match statements.get(sql) {
+        Some(statement) => client.query(statement, &Vec::from_iter(params.iter().map(|(value, _)| *value))).await,
+        None => client.query_typed(sql, params).await,
+    }
+}
+
 /// Completes when `limit` probes in a row have not found the session working.
 async fn until_lost(database: &Database, label: &str, limit: u32) {
     let mut misses = 0;
@@ -206,11 +232,21 @@ pub(crate) struct Session {
     socket: Box<Socket>,
     label: String,
     last_used: Instant,
+    /// The server's process was started for this login, so no pooler shares or keeps it.
+    is_direct: bool,
+    statements: SortedMap<String, Statement>,
 }
 
 impl Session {
     pub(crate) fn new(client: Client, socket: Socket, label: &str) -> Session {
-        Session { client, socket: Box::new(socket), label: label.into(), last_used: Instant::now() }
+        Session {
+            client,
+            socket: Box::new(socket),
+            label: label.into(),
+            last_used: Instant::now(),
+            is_direct: false,
+            statements: SortedMap::new(),
+        }
     }
 
     /// Sets parameters of the new session, and returns whether it is read-only.
@@ -220,8 +256,13 @@ impl Session {
             drive(database, &mut self.socket, self.client.query_typed("SELECT set_config($1, $2, false)", &params))
                 .await?;
         }
-        let query = self.client.query_typed("SELECT 1 WHERE current_setting('transaction_read_only')::bool", &[]);
-        Ok(!drive(database, &mut self.socket, query).await?.is_empty())
+        // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val` unchanged.
+        let sql = "SELECT current_setting('transaction_read_only')::bool, starts_with(reset_val, $1) IS TRUE
+                   FROM pg_settings WHERE name = 'application_name'";
+        let params: [Param<'_>; _] = [(&self.label, Type::TEXT)];
+        let rows = drive(database, &mut self.socket, self.client.query_typed(sql, &params)).await?;
+        self.is_direct = rows.iter().any(|row| row.get(1));
+        Ok(rows.iter().any(|row| row.get(0)))
     }
 
     /// Returns false if the server has ended the session, as it does after `idle_session_timeout`.

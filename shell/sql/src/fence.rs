@@ -155,7 +155,11 @@ impl Fence {
         let fence: [Param<'_>; 3] = [(&node, Type::INT4), (&holder, Type::UUID), (&tip, Type::INT8)];
         let block: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
         let check = (self.lease.replication() == Replication::Sync).then_some((replica::STATE, &block[..]));
-        self.replicas = self.connection.query_ahead(sql, &[&fence, params].concat(), check).await?.1;
+        let params = [&fence, params].concat();
+        for (sql, params) in check.into_iter().chain([(sql, &params[..])]) {
+            self.connection.prepare(sql, params).await?;
+        }
+        self.replicas = self.connection.query_ahead(sql, &params, check).await?.1;
         Ok(())
     }
 

@@ -7,7 +7,7 @@ mod proxy;
 mod sandbox;
 
 pub use pgbouncer::PgBouncer;
-pub use proxy::{Proxy, Withheld};
+pub use proxy::{BLOCK, Proxy, Withheld};
 pub use sandbox::{ReservedPort, find, libfaketime};
 
 use rustix::process::{Pid, Signal, kill_process};

@@ -52,7 +52,7 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
     });
     while let count @ 1.. = client.read(&mut buffer)? {
         let mut request = buffer[..count].to_vec();
-        let is_block = String::from_utf8_lossy(&request).contains("SELECT packhorse.apply");
+        let is_block = String::from_utf8_lossy(&request).contains(packhorse_postgres::BLOCK);
         if let Some(test) = trap.lock().unwrap().take_if(|_| is_block) {
             while !request.ends_with(SYNC) {
                 client.read_exact(&mut buffer[..1])?;

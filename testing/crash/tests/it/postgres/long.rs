@@ -4,12 +4,11 @@ use super::database::{add_replica, await_replay, outage};
 use super::{DEFAULT_LEASE_MS, Site, check_time, verify};
 use packhorse_crash::harness::pause;
 use packhorse_crash::transact::{flags, xid_in_history};
-use packhorse_postgres::Withheld;
+use packhorse_postgres::{BLOCK, Withheld};
 use rustix::process::Signal;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const BLOCK: &str = "SELECT packhorse.apply";
 const CLAIM: &str = "FROM packhorse.claim";
 
 fn site() -> Option<Site> {
