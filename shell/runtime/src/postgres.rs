@@ -87,6 +87,8 @@ impl Backend for PostgresBackend {
             )));
         }
         options.adopts = self.launcher.start == Start::Adopter;
+        options.session_grace =
+            Some(millis("store.session_grace_ms")).filter(|grace| !grace.is_zero() && !options.adopts);
         let timeout =
             if self.launcher.start == Start::First { millis("store.start_timeout_ms") } else { Duration::MAX };
         let started = Instant::now();

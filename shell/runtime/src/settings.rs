@@ -75,6 +75,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "store.url_file", Kind::Text, text(""), "File that holds the URL, instead of store.url; read for each connection";
     "store.replication", Kind::Choice(&["auto", "sync", "external", "async"]), text("auto"), "How the database is replicated; auto means sync if synchronous_standby_names is set at startup, else async";
     "store.lease_ms", Kind::Millis(500, HOUR_MS), Value::Number(10_000), "How long a standby waits for a silent holder before it takes over";
+    "store.session_grace_ms", Kind::Millis(0, HOUR_MS), Value::Number(500), "How long a standby waits for a holder whose database sessions have all ended; 0 always waits for the lease";
     "store.adopt_after_ms", Kind::Millis(0, YEAR_MS), Value::Number(30_000), "How long another node's lease must be free before this node adopts it; 0 disables adoption";
     "store.start_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(5000), "How long a start waits for an unreachable database; a running broker waits without limit";
     "amqp.listen", Kind::Endpoints, Value::List(vec!["127.0.0.1:5672".into(), "[::1]:5672".into()]), "AMQP listen addresses; port 0 picks a free port";

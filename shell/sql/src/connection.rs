@@ -9,6 +9,8 @@ use crate::{Database, Error, ErrorKind};
 use packhorse_model::SortedMap;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -33,6 +35,9 @@ const IDLE_PROBES: u32 = 3;
 const MAX_IDLE_PROBES: u32 = 24;
 /// Before a session that has been unused for this long is used, its socket is checked.
 const CHECK_AFTER: Duration = Duration::from_millis(20);
+
+/// Part of the name of every session of this process.
+static PROCESS_TAG: LazyLock<u32> = LazyLock::new(|| uuid::Uuid::new_v4().as_fields().0);
 
 /// `transaction_timeout` exists from PostgreSQL 17 on.
 const BEGIN: &str = "
@@ -83,6 +88,11 @@ impl Connection {
     /// Returns the database.
     pub fn database(&self) -> &Database {
         &self.database
+    }
+
+    /// Returns the number by which others can find the sessions of this process, unless a pooler stands in between.
+    pub(crate) fn process_tag(&self) -> Option<u32> {
+        self.session.as_ref().filter(|session| session.is_direct).map(|_| *PROCESS_TAG)
     }
 
     /// Runs one statement. A commit whose wait for a replica was canceled fails with [`ErrorKind::Unavailable`].
@@ -172,7 +182,8 @@ impl Connection {
         {
             return Ok((session, in_transaction));
         }
-        let label = format!("packhorse {} {:08x}", self.purpose, uuid::Uuid::new_v4().as_fields().0);
+        static SESSIONS: AtomicU16 = AtomicU16::new(0);
+        let label = format!("packhorse {} {:08x}{:04x}", self.purpose, *PROCESS_TAG, SESSIONS.fetch_add(1, Relaxed));
         Ok((Box::pin(self.database.connect(&label)).await?, false))
     }
 

@@ -1,5 +1,6 @@
 //! The right to serve a node, for a limited time after each renewal.
 
+mod presence;
 mod renewal;
 mod standby;
 

@@ -1,5 +1,6 @@
 //! Waits for a node's lease and claims it.
 
+use super::presence::{self, Presence, Viewpoint};
 use super::{Claim, Lease, now_ms};
 use crate::connection::runtime;
 use crate::{Connection, Database, Error, ErrorKind, Param, rewind, schema};
@@ -10,7 +11,9 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause between polls while the holder's sessions are missing.
+const ALERT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most that the time between two polls counts for. In a longer gap the holder may have been cut off as well.
 const MAX_POLL_GAP: Duration = Duration::from_secs(1);
 
@@ -48,6 +51,8 @@ impl Replication {
 pub struct LeaseOptions {
     /// How long a standby waits for a silent holder.
     pub duration: Duration,
+    /// How long it waits for a holder whose database sessions have ended. `None` waits for the lease.
+    pub session_grace: Option<Duration>,
     /// `None` chooses by the server's `synchronous_standby_names`.
     pub replication: Option<Replication>,
     /// Whether this process only stands in until one of the node's own returns.
@@ -56,7 +61,7 @@ pub struct LeaseOptions {
 
 impl Default for LeaseOptions {
     fn default() -> LeaseOptions {
-        LeaseOptions { duration: Duration::from_secs(10), replication: None, adopts: false }
+        LeaseOptions { duration: Duration::from_secs(10), session_grace: None, replication: None, adopts: false }
     }
 }
 
@@ -112,6 +117,7 @@ struct Candidate {
     /// Offline commands may hold a node that is being migrated, and do not wait for a live holder.
     is_offline: bool,
     silence: Silence,
+    presence: Presence,
     last_write: LastWrite,
     first_expiry: Option<SystemTime>,
     /// The last accepted rewind, and the highest confirmed block that was seen since.
@@ -140,6 +146,7 @@ impl Standby {
             replication,
             is_offline: false,
             silence: Silence::default(),
+            presence: Presence::default(),
             last_write: LastWrite::default(),
             first_expiry: None,
             seen: (SystemTime::UNIX_EPOCH, 0),
@@ -155,7 +162,8 @@ impl Standby {
 
     /// Returns the pause between polls.
     pub fn poll_interval(&self) -> Duration {
-        (self.candidate.options.duration / 20).min(MAX_POLL_INTERVAL)
+        let longest = if self.candidate.presence.is_missing() { ALERT_POLL_INTERVAL } else { MAX_POLL_INTERVAL };
+        (self.candidate.options.duration / 20).min(longest)
     }
 
     /// Claims the node if its lease is free. Poll again after `None` or a transient error.
@@ -163,7 +171,8 @@ impl Standby {
     /// # Errors
     /// An adopter gets [`ErrorKind::InUse`] when the node turns out to have a live holder.
     pub fn poll(&mut self) -> Result<Option<Lease>, Error> {
-        self.runtime.block_on(self.candidate.poll()).inspect_err(|_| self.candidate.silence = Silence::default())
+        let result = self.runtime.block_on(self.candidate.poll());
+        result.inspect_err(|_| (self.candidate.silence, self.candidate.presence) = Default::default())
     }
 
     fn acquire(mut self) -> Result<Lease, Error> {
@@ -200,6 +209,9 @@ impl Candidate {
     async fn poll(&mut self) -> Result<Option<Lease>, Error> {
         let sql = "
             SELECT node.*, min_version, rewound, rewind_accepted, block, wall_ms,
+                pg_postmaster_start_time() AS server_started, pg_backend_pid() AS backend,
+                EXISTS (SELECT FROM pg_stat_get_activity(NULL)
+                    WHERE application_name LIKE 'packhorse % ' || left(node.holder::text, 8) || '%') AS has_session,
                 coalesce(date_part('epoch', now()) * 1000 - nullif(wall_ms, 0), 0)::int8 AS age_ms
             FROM packhorse.meta LEFT JOIN packhorse.node ON name = $1
             LEFT JOIN LATERAL (SELECT * FROM packhorse.tip WHERE tip.node = id ORDER BY block DESC LIMIT 1) tip ON true";
@@ -209,6 +221,13 @@ impl Candidate {
         let (holder, expires): (Option<Uuid>, _) = (node.get("holder"), node.get("expires"));
         let is_silent = self.silence.observe(expires).as_millis() >= node.get::<_, i32>("lease_ms") as u128;
         if holder.is_none() || holder == self.attempt || is_silent {
+            return self.claim(&node).await;
+        }
+        let from = Viewpoint { holder, server_started: node.get("server_started"), backend: node.get("backend") };
+        if let Some(grace) = self.options.session_grace
+            && self.presence.observe(from, node.get("has_session"), grace, Instant::now())
+            && presence::revoke_if_dead(&mut self.connection, holder, expires).await?
+        {
             return self.claim(&node).await;
         }
         if node.get("adopted") && !self.options.adopts {
@@ -245,7 +264,7 @@ impl Candidate {
         let (id, expires): (i32, SystemTime) = (node.get("id"), node.get("expires"));
         // A delayed claim cannot win later, because any claim changes the expiry that it names.
         let holder = self.attempt.filter(|attempt| node.get::<_, Option<Uuid>>("holder") == Some(*attempt));
-        let holder = *self.attempt.insert(holder.unwrap_or_else(Uuid::new_v4));
+        let holder = *self.attempt.insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
         let sql = "
             SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed
             FROM packhorse.claim($1, $2, $3, $4, $5, $6) won

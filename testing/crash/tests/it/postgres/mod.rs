@@ -7,6 +7,7 @@ mod adoption;
 mod database;
 mod guide;
 mod long;
+mod sessions;
 mod start;
 mod takeover;
 mod times;

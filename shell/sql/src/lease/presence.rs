@@ -1,0 +1,119 @@
+//! Tells a dead holder from a slow one, so that a standby need not wait out the lease.
+//!
+//! A holder with direct sessions begins its id with the tag in their names. It counts as dead when all of these hold:
+//!
+//! 1. The standby has seen such a session, and none for the grace period since. A live holder reconnects sooner.
+//! 2. The standby's own session has lasted throughout, so neither the database nor a shared proxy has restarted.
+//! 3. The holder does not answer on its AMQP port. One that is only cut off from the database still has clients, and
+//!    needs its lease to close them.
+
+use crate::{Connection, Error};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+/// Polls in a row that must find no session, however long they take.
+const MIN_MISSES: u32 = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Returns the id for a new claim.
+pub(super) fn holder_id(connection: &Connection) -> Uuid {
+    let random = Uuid::new_v4();
+    let (first, second, third, rest) = random.as_fields();
+    Uuid::from_fields(connection.process_tag().unwrap_or(first), second, third, rest)
+}
+
+/// What must stay the same while the holder's sessions are missing.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Viewpoint {
+    pub(super) holder: Option<Uuid>,
+    pub(super) server_started: SystemTime,
+    /// The server process of the standby's session.
+    pub(super) backend: i32,
+}
+
+#[derive(Default)]
+pub(super) struct Presence {
+    seen_from: Option<Viewpoint>,
+    /// Since when the sessions are missing, and in how many polls.
+    missing: Option<(Instant, u32)>,
+}
+
+impl Presence {
+    /// Returns true, once, when the holder's sessions have been missing for `grace`.
+    pub(super) fn observe(&mut self, from: Viewpoint, has_session: bool, grace: Duration, now: Instant) -> bool {
+        if has_session || self.seen_from != Some(from) {
+            *self = Presence { seen_from: has_session.then_some(from), missing: None };
+            return false;
+        }
+        let (since, misses) = self.missing.get_or_insert((now, 0));
+        *misses += 1;
+        let has_ended = *misses >= MIN_MISSES && now - *since >= grace;
+        if has_ended {
+            *self = Presence::default();
+        }
+        has_ended
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        self.missing.is_some()
+    }
+}
+
+/// Frees the lease of a holder without sessions, unless it answers or has renewed it after `expires` was read.
+pub(super) async fn revoke_if_dead(
+    connection: &mut Connection,
+    holder: Option<Uuid>,
+    expires: SystemTime,
+) -> Result<bool, Error> {
+    let sql = "SELECT host, coalesce(port, tls_port), port IS NULL FROM packhorse.member WHERE holder = $1";
+    let Some(member) = connection.query(sql, &[(&holder, Type::UUID)]).await?.pop() else { return Ok(false) };
+    let Some(port) = member.get::<_, Option<i32>>(1) else { return Ok(false) };
+    if answers(member.get(0), port as u16, member.get(2)).await {
+        tracing::warn!("the holder has no database session but is running: waiting for its lease");
+        return Ok(false);
+    }
+    tracing::warn!("the holder's database sessions have ended and it does not answer: taking over");
+    let sql = "UPDATE packhorse.node SET holder = NULL WHERE holder = $1 AND expires = $2 RETURNING id";
+    Ok(!connection.query(sql, &[(&holder, Type::UUID), (&expires, Type::TIMESTAMPTZ)]).await?.is_empty())
+}
+
+/// A port forwarder accepts and then closes for a dead process. A paused process accepts and stays silent.
+async fn answers(host: &str, port: u16, uses_tls: bool) -> bool {
+    let Ok(Ok(mut socket)) = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await else { return false };
+    let header = if uses_tls { b"AMQP\x02\x01\0\0" } else { b"AMQP\x03\x01\0\0" };
+    socket.write_all(header).await.is_ok() && !matches!(timeout(PROBE_TIMEOUT, socket.read_u8()).await, Ok(Err(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Polls every 100 ms. `+` finds a session, `-` finds none, and `r` finds none from a new session of the standby.
+    fn ends_at(polls: &str) -> Vec<usize> {
+        let (mut presence, start) = (Presence::default(), Instant::now());
+        let mut from = Viewpoint { holder: None, server_started: SystemTime::UNIX_EPOCH, backend: 0 };
+        let ends = polls.char_indices().filter(|&(at, poll)| {
+            from.backend += i32::from(poll == 'r');
+            presence.observe(
+                from,
+                poll == '+',
+                Duration::from_millis(300),
+                start + Duration::from_millis(100) * at as u32,
+            )
+        });
+        ends.map(|(at, _)| at).collect()
+    }
+
+    #[test]
+    fn only_sessions_that_were_seen_to_end_count() {
+        assert_eq!(ends_at("+----------"), [4]);
+        assert_eq!(ends_at("+r-+----"), [7]);
+        for polls in ["--------", "+---+---+", "+--r------"] {
+            assert!(ends_at(polls).is_empty(), "{polls}");
+        }
+    }
+}
