@@ -71,3 +71,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The TLS certificate expires within 14 days.
+      - alert: PackhorseNoStandby
+        expr: packhorse_standbys == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The node has no standby to take over.
+      - alert: PackhorseNoSynchronousReplica
+        expr: >-
+          packhorse_database_synchronous_replicas == 0
+          unless ignoring (mode) packhorse_database_replication_info{mode="external"}
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The database has no synchronous replica.
+      - alert: PackhorseOutboxStalled
+        expr: packhorse_outbox_oldest_age_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A message has waited in the SQL outbox for over a minute.

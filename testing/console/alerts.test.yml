@@ -111,3 +111,36 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: "The TLS certificate expires within 14 days."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_standbys', values: '1x9 0x50'}
+    alert_rule_test:
+      - {alertname: PackhorseNoStandby, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseNoStandby
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The node has no standby to take over."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_database_synchronous_replicas', values: '1x9 0x50'}
+      - {series: 'packhorse_database_replication_info{mode="sync"}', values: '1x60'}
+      - {series: 'packhorse_database_synchronous_replicas{instance="b"}', values: '0x60'}
+      - {series: 'packhorse_database_replication_info{instance="b",mode="external"}', values: '1x60'}
+    alert_rule_test:
+      - {alertname: PackhorseNoSynchronousReplica, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseNoSynchronousReplica
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The database has no synchronous replica."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_outbox_oldest_age_seconds', values: '0x9 60+60x50'}
+    alert_rule_test:
+      - {alertname: PackhorseOutboxStalled, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseOutboxStalled
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "A message has waited in the SQL outbox for over a minute."}

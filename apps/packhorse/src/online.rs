@@ -44,6 +44,7 @@ pub(crate) fn status(online: &Online) -> CommandResult {
             field!(Status.compaction),
             field!(Status.scrub),
             field!(Status.database),
+            field!(Status.redundancy),
         ] {
             for (name, value) in entries(&status.json[part]).filter(|(_, value)| !value.is_null()) {
                 table.row([format!("{part}.{name}"), text(value)]);

@@ -56,6 +56,8 @@ pub struct Status {
     pub transactions: Figures,
     /// Null if the store is the journal.
     pub database: Option<DatabaseStatus>,
+    /// Null if the store is the journal, and while the database is unavailable.
+    pub redundancy: Option<Redundancy>,
     /// Blocked producers by cause, those with the most producers first; at most 100 causes.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required))]
@@ -163,6 +165,35 @@ impl DatabaseStatus {
     pub fn new(url: String, replication: &'static str, warning: Option<&'static str>) -> DatabaseStatus {
         DatabaseStatus { url, replication: replication.into(), warning: warning.map(Into::into) }
     }
+
+    pub fn replication(&self) -> &str {
+        &self.replication
+    }
+}
+
+/// The processes of this node and the replicas of its database, usually at most a second ago.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Redundancy {
+    /// AMQP address of the process that has the lease; null if there is none.
+    pub holder: Option<String>,
+    /// AMQP addresses of the standbys that were seen in the last 12 seconds.
+    pub standbys: Vec<String>,
+    pub lease_ms: u64,
+    pub lease_remaining_ms: u64,
+    /// Connected replicas.
+    pub replicas: u64,
+    /// Connected replicas that can confirm a commit.
+    pub synchronous_replicas: u64,
+    /// Write-ahead log that the slowest replica has not flushed; null if no position is visible to the role.
+    pub replication_lag_bytes: Option<u64>,
+    /// Size of the whole database.
+    pub database_bytes: u64,
+    /// Rows that wait in the outbox, without refused ones.
+    pub outbox_messages: u64,
+    /// Age of the oldest of them, or 0.
+    pub outbox_oldest_age_ms: u64,
 }
 
 responses!(Status);

@@ -165,6 +165,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         compaction: node.directory.get().and_then(|directory| directory.compaction()),
         scrub: node.directory.get().and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
+        redundancy: node.redundancy().map(|(_, figures)| figures),
         transactions: crate::transactions::figures(report.transactions),
         blocked: crate::clients::blocked_producers(&report.blocked),
         alarms: report
@@ -192,6 +193,7 @@ pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<R
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
+        redundancy: app.node.redundancy(),
         certificate_expiry: app.node.certificate_expiry(),
         disk: app.node.directory.get().and_then(|directory| directory.disk()),
         compaction: app.node.directory.get().and_then(|directory| directory.compaction()),

@@ -5,11 +5,13 @@
 mod network;
 mod nodes;
 mod queues;
+mod redundancy;
 mod topics;
 
 use crate::{CompactionStatus, DiskStatus, ScrubStatus};
 pub(crate) use network::Network;
 pub(crate) use nodes::NodeSeries;
+use packhorse_api::status::Redundancy;
 use packhorse_broker::{Alarm, DiscardReason, QueueInDoubt, ShardReport, Survey};
 use packhorse_model::SortedSet;
 use prometheus_client::collector::Collector;
@@ -30,6 +32,8 @@ pub(crate) struct About {
     pub(crate) shards: u16,
     /// In seconds since the Unix epoch.
     pub(crate) certificate_expiry: Option<u64>,
+    /// With the replication mode.
+    pub(crate) redundancy: Option<(String, Redundancy)>,
     pub(crate) disk: Option<DiskStatus>,
     pub(crate) compaction: Option<CompactionStatus>,
     pub(crate) scrub: Option<ScrubStatus>,
@@ -65,7 +69,10 @@ fn encode(snapshot: Snapshot) -> String {
 
 /// Returns a scrape of an empty broker, which has the `HELP` and `TYPE` lines of every metric.
 pub fn describe_metrics() -> String {
+    let mut redundancy = Redundancy::default();
+    redundancy.replication_lag_bytes = Some(0);
     let about = About {
+        redundancy: Some(("sync".into(), redundancy)),
         version: env!("CARGO_PKG_VERSION"),
         certificate_expiry: Some(0),
         disk: Some(DiskStatus::default()),
@@ -108,6 +115,7 @@ impl Collector for Snapshot {
             let help = "When the TLS certificate expires, in seconds since the Unix epoch";
             metric(out, "tls_certificate_expiry_timestamp_seconds", help, expiry)?;
         }
+        about.redundancy.iter().try_for_each(|(mode, figures)| redundancy::encode(out, mode, figures))?;
         let alarm_help = "1 for each active alarm code; absent when the alarm is inactive";
         let alarms = &mut alarms.iter().map(|code| (*code, 1));
         let Some(report) = report else { return labeled(out, "alarm", alarm_help, "code", alarms) };

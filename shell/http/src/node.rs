@@ -3,6 +3,7 @@
 use crate::operations::Operations;
 use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
 use packhorse_access::Access;
+use packhorse_api::status::Redundancy;
 use packhorse_auth::{Accounts, Checker};
 use packhorse_broker::Alarm;
 use packhorse_tls::SharedServerTls;
@@ -42,6 +43,7 @@ pub struct Node {
     users: OnceLock<(Arc<Accounts>, Checker)>,
     phase: Mutex<Phase>,
     pub(crate) database: OnceLock<DatabaseStatus>,
+    redundancy: Mutex<Option<Redundancy>>,
     pub(crate) directory: OnceLock<Arc<dyn DataDirectory>>,
     pub(crate) holder: OnceLock<Arc<dyn LeaseHolder>>,
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
@@ -68,6 +70,7 @@ impl Node {
             users: OnceLock::new(),
             phase: Mutex::new(Phase::Recovering),
             database: OnceLock::new(),
+            redundancy: Mutex::default(),
             directory: OnceLock::new(),
             holder: OnceLock::new(),
             standby_alarms: OnceLock::new(),
@@ -140,6 +143,17 @@ impl Node {
 
     pub(crate) fn access(&self) -> Arc<Access> {
         self.accounts().map(|accounts| accounts.access()).unwrap_or_default()
+    }
+
+    /// Replaces the figures on standbys and replicas. `None` means that they are unknown.
+    pub fn set_redundancy(&self, redundancy: Option<Redundancy>) {
+        *self.redundancy.lock().expect("a panic ends the process") = redundancy;
+    }
+
+    /// Returns the replication mode with those figures.
+    pub(crate) fn redundancy(&self) -> Option<(String, Redundancy)> {
+        let mode = self.database.get()?.replication().into();
+        Some((mode, self.redundancy.lock().expect("a panic ends the process").clone()?))
     }
 
     /// Describes the database that is the store. Only the first call has an effect.

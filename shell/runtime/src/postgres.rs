@@ -4,6 +4,7 @@ mod adoption;
 mod cluster;
 mod holder;
 mod launch;
+mod redundancy;
 mod standby;
 mod users;
 
@@ -122,6 +123,9 @@ impl Backend for PostgresBackend {
             warning,
         ));
         self.launcher.keep_ports(services);
+        if !is_adopter {
+            redundancy::follow(&self.database, Arc::clone(&services.node))?;
+        }
         let mut cluster = Cluster::join(&self.database, config, services, &self.launcher)?;
         let lease = standby::wait_for_lease(standby, &self.database, &mut cluster, context)?;
         let claimed_at = Instant::now();

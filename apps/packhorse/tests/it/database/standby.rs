@@ -109,3 +109,33 @@ fn a_drain_is_in_the_database_when_the_command_returns() {
     agent.delete(&url).call().unwrap();
     assert_eq!(site.count("node WHERE draining"), 0);
 }
+
+#[test]
+fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
+    let Some(site) = Site::new() else { return };
+    let (holder, replica) = (site.start(), site.server.replica());
+    let url = format!("http://{}", holder.http());
+    let shows = |line: &str| until(line, || get_text(&url, "/metrics").contains(&format!("\npackhorse_{line}\n")));
+    ["standbys 0", "database_replicas 1", "database_synchronous_replicas 0"].into_iter().for_each(shows);
+
+    let standby = Standby::start(site.command(&["--store", &site.server.url()]));
+    site.server.set("synchronous_standby_names", "ANY 1 (other, \"walreceiver\")");
+    site.server.query(
+        "INSERT INTO packhorse.node (name) VALUES ('absent');
+         UPDATE packhorse.meta SET outbox_node = (SELECT max(id) FROM packhorse.node);
+         SELECT packhorse.add_to_outbox('q', 'text', true, NULL);
+         UPDATE packhorse.outbox SET created = now() - interval '1 hour'",
+    );
+    ["standbys 1", "database_synchronous_replicas 1", "database_replication_lag_bytes 0", "outbox_messages 1"]
+        .into_iter()
+        .for_each(shows);
+    let figures = &get(&url, "/api/v1/status")["redundancy"];
+    assert_eq!((&figures["holder"], &figures["lease_ms"]), (&holder.amqp().into(), &600_000.into()));
+    assert!(figures["outbox_oldest_age_ms"].as_u64() >= Some(3_600_000), "{figures}");
+    assert!(figures["database_bytes"].as_u64() > Some(1 << 20), "{figures}");
+    assert!(get_text(&url, "/").contains(figures["standbys"][0].as_str().unwrap()));
+    until("the standby's status", || standby.run(&["status"]).contains(&holder.amqp()));
+
+    drop((standby, replica));
+    ["database_synchronous_replicas 0", "standbys 0"].into_iter().for_each(shows);
+}

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use packhorse_api::Response;
 use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{NodePart, items, parts};
-use packhorse_api::status::{BlockedProducers, Status};
+use packhorse_api::status::{BlockedProducers, Redundancy, Status};
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
 use serde_json::Value;
 
@@ -32,6 +32,8 @@ struct Overview<'a> {
     survey: &'a Survey,
     stuck: Vec<(&'a SurveyedQueue, Explanation)>,
     charts: [Chart; 2],
+    /// With the replication mode.
+    redundancy: Option<(String, Redundancy)>,
     uptime_ms: u64,
     is_complete: bool,
 }
@@ -72,6 +74,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         nodes,
         other_alarms,
         stuck,
+        redundancy: console.app.node.redundancy(),
         charts: Chart::pair(&console.history.samples(None)),
         uptime_ms: console.app.node.started.elapsed().as_secs() * 1000,
     };
