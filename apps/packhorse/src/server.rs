@@ -52,6 +52,12 @@ pub(crate) struct Serve {
     /// Listen address for STOMP with TLS, also over WebSocket; repeatable [stomp.listen_tls]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) stomp_tls: Vec<String>,
+    /// Listen address for all messaging protocols on one port; repeatable [auto.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_auto: Vec<String>,
+    /// Listen address for all messaging protocols with TLS; repeatable [auto.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) listen_auto_tls: Vec<String>,
     /// Listen address of the management API over HTTPS, such as 0.0.0.0:8671 [http.listen_tls]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) https: Option<String>,
@@ -220,6 +226,8 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
         ("openwire.listen_tls", "--openwire-tls", &args.openwire_tls),
         ("stomp.listen", "--stomp", &args.stomp),
         ("stomp.listen_tls", "--stomp-tls", &args.stomp_tls),
+        ("auto.listen", "--listen-auto", &args.listen_auto),
+        ("auto.listen_tls", "--listen-auto-tls", &args.listen_auto_tls),
     ] {
         if !addresses.is_empty() {
             let written = addresses.iter().map(|address| format!("{flag} {address}")).collect::<Vec<_>>().join(" ");

@@ -91,9 +91,10 @@ impl Greeting {
                 "connect to the port of amqp.listen_ws or stomp.listen, or with TLS to that of amqp.listen_wss or \
                  stomp.listen_tls",
             ),
-            Greeting::Proxy => {
-                ("the PROXY protocol", "Packhorse does not support it, so turn it off in the load balancer")
-            }
+            Greeting::Proxy => (
+                "the PROXY protocol",
+                "turn it off in the load balancer, or for a messaging port add its address to proxy.trusted",
+            ),
         };
         format!("the client speaks {name}, but this port serves {served}; {advice}")
     }

@@ -1,7 +1,8 @@
-//! The handshakes of one accepted connection: first TLS, then WebSocket.
+//! The handshakes of one accepted connection: the PROXY header, TLS, then WebSocket.
 
 use crate::accept::Incoming;
 use crate::connection::{Slot, Socket};
+use crate::proxy::{self, TrustedProxies};
 use crate::transport::{Tcp, Transport, WebSocket};
 use crate::upgrade::{WebSocketOptions, upgrade};
 use packhorse_broker::{Endpoint, GREETING_BYTES, Greeting, Protocol, Security};
@@ -27,6 +28,11 @@ pub struct Layers {
     pub detect_websocket: bool,
     /// The protocol above these layers.
     pub protocol: Protocol,
+    /// The peers that may begin with a PROXY header.
+    pub proxies: TrustedProxies,
+    /// The client's first byte chooses the protocol. A WebSocket carries STOMP by these rules, unless the client offers
+    /// a subprotocol of `websocket`.
+    pub detect_protocol: Option<Arc<WebSocketOptions>>,
 }
 
 pub(crate) struct Handshake {
@@ -39,13 +45,15 @@ pub(crate) struct Handshake {
     slot: Slot,
     /// `tls_preamble` and `detect_websocket` are cleared once the first bytes have shown what the client uses.
     layers: Layers,
+    may_send_proxy_header: bool,
     tls_bytes: usize,
     request: Vec<u8>,
 }
 
 impl Handshake {
     pub(crate) fn new(incoming: Incoming, slot: Slot, layers: Layers) -> io::Result<Handshake> {
-        let Incoming { tcp, endpoint, listener, .. } = incoming;
+        let Incoming { tcp, endpoint, listener, peer } = incoming;
+        let may_send_proxy_header = layers.proxies.contains(peer.ip());
         let transport = match &layers.tls {
             Some(tls) => {
                 let connection = ServerConnection::new(tls.current().config).map_err(io::Error::other)?;
@@ -53,11 +61,26 @@ impl Handshake {
             }
             None => Transport::Tcp(tcp),
         };
-        Ok(Handshake { transport, endpoint, listener, foreign: None, slot, layers, tls_bytes: 0, request: Vec::new() })
+        Ok(Handshake {
+            transport,
+            endpoint,
+            listener,
+            foreign: None,
+            slot,
+            layers,
+            may_send_proxy_header,
+            tls_bytes: 0,
+            request: Vec::new(),
+        })
     }
 
     /// Continues as far as the socket allows. `WouldBlock` means that the handshakes are not complete.
     pub(crate) fn advance(&mut self) -> io::Result<()> {
+        if let (Transport::Tcp(tcp) | Transport::Tls(tcp, _), true) = (&mut self.transport, self.may_send_proxy_header)
+        {
+            proxy::read_header(tcp, &mut self.endpoint)?;
+            self.may_send_proxy_header = false;
+        }
         if let Transport::Tls(tcp, session) = &mut self.transport {
             if let Some(preamble) = self.layers.tls_preamble {
                 echo_preamble(tcp, preamble)?;
@@ -71,13 +94,26 @@ impl Handshake {
             session.handshake(&mut Metered { tcp, received: &mut self.tls_bytes })?;
         }
         if self.layers.detect_websocket {
-            if !self.may_be_http()? {
+            let mut start = [0; 4];
+            let length = self.peek(&mut start)?;
+            if length == 0 || !b"GET ".starts_with(&start[..length]) {
                 self.layers.websocket = None;
+            }
+            if self.layers.detect_protocol.is_some() {
+                self.layers.protocol = protocol_of(&start[..length]);
             }
             self.layers.detect_websocket = false;
         }
-        let Some(options) = &self.layers.websocket else { return Ok(()) };
-        upgrade(&mut self.transport, &mut self.request, &mut self.foreign, options, self.endpoint.loopback)
+        let Layers { websocket: Some(options), detect_protocol: stomp, protocol, .. } = &mut self.layers else {
+            return Ok(());
+        };
+        let choices = (&*options, stomp.as_ref());
+        let chosen =
+            upgrade(&mut self.transport, &mut self.request, &mut self.foreign, choices, self.endpoint.loopback)?;
+        if !Arc::ptr_eq(&chosen, options) {
+            (*options, *protocol) = (chosen, Protocol::Stomp);
+        }
+        Ok(())
     }
 
     /// Describes an error of [`Handshake::advance`].
@@ -91,17 +127,13 @@ impl Handshake {
         format!("the peer does not speak TLS: {}", greeting.explain(&served))
     }
 
-    /// Returns whether the bytes that have arrived above TLS agree with the start of a WebSocket request.
-    fn may_be_http(&mut self) -> io::Result<bool> {
-        let mut start = [0; 4];
-        let length = match &mut self.transport {
-            Transport::Tls(tcp, session) => {
-                session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }, &mut start)?
-            }
-            Transport::Tcp(tcp) => tcp.peek(&mut start)?,
+    /// Copies the first bytes that have arrived above TLS.
+    fn peek(&mut self, start: &mut [u8]) -> io::Result<usize> {
+        match &mut self.transport {
+            Transport::Tls(tcp, session) => session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }, start),
+            Transport::Tcp(tcp) => tcp.peek(start),
             Transport::WebSocket(_) => unreachable!("the upgrade comes later"),
-        };
-        Ok(length > 0 && b"GET ".starts_with(&start[..length]))
+        }
     }
 
     /// Returns whether the peer has sent nothing, as with a load balancer's health check.
@@ -122,6 +154,15 @@ impl Handshake {
             transport = Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));
         }
         (Socket { transport, endpoint, slot }, security)
+    }
+}
+
+/// OpenWire begins with a small length, and STOMP with its command or a line end. The AMQP front end names all others.
+fn protocol_of(start: &[u8]) -> Protocol {
+    match start.first().map(u8::to_ascii_uppercase) {
+        Some(0) => Protocol::OpenWire,
+        Some(b'C' | b'S' | b'\r' | b'\n') => Protocol::Stomp,
+        _ => Protocol::Amqp10,
     }
 }
 

@@ -147,7 +147,7 @@ impl<H: Host> Worker<H> {
                 let (socket, security) = handshake.finish();
                 self.dealer.deal(socket, Some(security));
             }
-            Err(_) if handshake.is_silent() => {}
+            Err(error) if handshake.is_silent() && error.kind() != ErrorKind::InvalidData => {}
             Err(error) => self.report(&handshake, &handshake.explain(&error)),
         }
     }

@@ -4,6 +4,7 @@ use crate::transport::{Transport, is_transient};
 use packhorse_broker::Greeting;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::IpAddr;
+use std::sync::Arc;
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
 use tungstenite::http::uri::Authority;
@@ -54,13 +55,15 @@ impl From<tungstenite::Error> for Refusal {
 
 /// Reads the request into `received` and answers it. On success, `received` keeps what followed the request.
 /// `foreign` is set if the client speaks a known protocol that the listener does not serve.
-pub(crate) fn upgrade(
+///
+/// Returns the options that apply: the fallback, if there is one and the client offers no subprotocol of the first.
+pub(crate) fn upgrade<'a>(
     transport: &mut Transport,
     received: &mut Vec<u8>,
     foreign: &mut Option<Greeting>,
-    options: &WebSocketOptions,
+    (mut options, fallback): (&'a Arc<WebSocketOptions>, Option<&'a Arc<WebSocketOptions>>),
     loopback: bool,
-) -> io::Result<()> {
+) -> io::Result<Arc<WebSocketOptions>> {
     let mut buffer = [0; MAX_REQUEST_BYTES];
     while transport.has_input() && received.len() < MAX_REQUEST_BYTES {
         match transport.read(&mut buffer[received.len()..]) {
@@ -82,6 +85,8 @@ pub(crate) fn upgrade(
             format!("a WebSocket request must be at most {MAX_REQUEST_BYTES} bytes"),
         )),
         Ok(Some((length, request))) => {
+            let is_offered = subprotocols(&request).any(|name| options.subprotocols.contains(&name));
+            options = fallback.filter(|_| !is_offered).unwrap_or(options);
             let rebindable = loopback && matches!(transport, Transport::Tcp(_));
             let response = check_origin(&request, options, rebindable).and_then(|()| accept(&request, options));
             response.inspect(|_| drop(received.drain(..length)))
@@ -89,7 +94,7 @@ pub(crate) fn upgrade(
         Err(error) => Err(error.into()),
     };
     match response {
-        Ok(response) => send(transport, &response),
+        Ok(response) => send(transport, &response).map(|()| Arc::clone(options)),
         Err(Refusal(status, mut reason)) => {
             *foreign = greeting.filter(|_| status == StatusCode::BAD_REQUEST);
             if let Some(greeting) = foreign {
@@ -114,10 +119,13 @@ fn values(request: &Request, name: HeaderName) -> impl Iterator<Item = &str> {
     request.headers().get_all(name).into_iter().map(|value| value.to_str().unwrap_or("?"))
 }
 
+fn subprotocols(request: &Request) -> impl Iterator<Item = &str> {
+    values(request, header::SEC_WEBSOCKET_PROTOCOL).flat_map(|list| list.split(',')).map(str::trim)
+}
+
 fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refusal> {
     let mut response = create_response(request)?;
-    let offered: Vec<_> =
-        values(request, header::SEC_WEBSOCKET_PROTOCOL).flat_map(|list| list.split(',')).map(str::trim).collect();
+    let offered = Vec::from_iter(subprotocols(request));
     if let Some(chosen) = options.subprotocols.iter().find(|name| offered.contains(name)) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
     } else if let Some(first) = offered.first() {

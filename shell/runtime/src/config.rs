@@ -73,7 +73,7 @@ impl ServeConfig {
             let (_, origin) = effective.get(e.setting);
             Mistake(format!("{origin}: {e}"))
         })?;
-        let amqp = listen_addresses(&effective, "amqp.listen", effective.list("amqp.listen"), 5672)?;
+        let amqp = crate::listeners::amqp_addresses(&effective)?;
         let http = listen_addresses(&effective, "http.listen", &[effective.text("http.listen").into()], 8672)?[0];
         if http.port() != 0 && amqp.contains(&http) {
             let rule = format!("must differ from amqp.listen ({})", effective.get("amqp.listen").1);

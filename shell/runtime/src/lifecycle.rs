@@ -156,8 +156,9 @@ impl Running {
             }
         }
 
-        let (amqp, layered) = if accepts_clients { (amqp, layered) } else { Default::default() };
+        let (amqp, mut layered) = if accepts_clients { (amqp, layered) } else { Default::default() };
         let addresses = amqp.iter().map(Bound::address).collect();
+        let amqp = layered.take_amqp(&config.effective, amqp)?;
         mailboxes[0].post(Post::Listen(listeners::open(amqp, Protocol::Amqp10)?));
         let recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
         let ready = Ready {

@@ -2,9 +2,11 @@
 
 use crate::config::{ServeConfig, listen_addresses};
 use crate::exit::ExitReason;
-use crate::load::{Effective, Mistake};
+use crate::load::{Effective, Mistake, Origin};
 use packhorse_broker::Protocol;
-use packhorse_net::{Admission, Bound, HandshakeLimits, Handshaker, Host, Layers, Listener, WebSocketOptions};
+use packhorse_net::{
+    Admission, Bound, HandshakeLimits, Handshaker, Host, Layers, Listener, TrustedProxies, WebSocketOptions,
+};
 use packhorse_tls::SharedServerTls;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -19,15 +21,18 @@ pub(crate) struct Scheme {
     default_port: u16,
     pub(crate) tls: bool,
     websocket: bool,
+    detects_protocol: bool,
     /// Not used for HTTP.
     protocol: Protocol,
 }
 
+const AMQP: Scheme = Scheme::new("amqp", "amqp.listen", 5672);
+const AUTO: Scheme = Scheme::new("auto", "auto.listen", 61616).detecting();
 pub(crate) const AMQPS: Scheme = Scheme::new("amqps", "amqp.listen_tls", 5671).with_tls();
 pub(crate) const HTTPS: Scheme = Scheme::new("https", "http.listen_tls", 8671).with_tls();
 
 /// The listeners of the handshake thread.
-pub(crate) const LAYERED: [Scheme; 7] = [
+pub(crate) const LAYERED: [Scheme; 9] = [
     AMQPS,
     Scheme::new("ws", "amqp.listen_ws", 5680).with_websocket(),
     Scheme::new("wss", "amqp.listen_wss", 5681).with_websocket().with_tls(),
@@ -35,11 +40,21 @@ pub(crate) const LAYERED: [Scheme; 7] = [
     Scheme::new("openwire_tls", "openwire.listen_tls", 61617).serving(Protocol::OpenWire).with_tls(),
     Scheme::new("stomp", "stomp.listen", 61613).serving(Protocol::Stomp).with_websocket(),
     Scheme::new("stomp_tls", "stomp.listen_tls", 61612).serving(Protocol::Stomp).with_websocket().with_tls(),
+    AUTO,
+    Scheme::new("auto_tls", "auto.listen_tls", 61617).detecting().with_tls(),
 ];
 
 impl Scheme {
     const fn new(name: &'static str, setting: &'static str, default_port: u16) -> Scheme {
-        Scheme { name, setting, default_port, tls: false, websocket: false, protocol: Protocol::Amqp10 }
+        Scheme {
+            name,
+            setting,
+            default_port,
+            tls: false,
+            websocket: false,
+            detects_protocol: false,
+            protocol: Protocol::Amqp10,
+        }
     }
 
     const fn with_tls(self) -> Scheme {
@@ -48,6 +63,10 @@ impl Scheme {
 
     const fn with_websocket(self) -> Scheme {
         Scheme { websocket: true, ..self }
+    }
+
+    const fn detecting(self) -> Scheme {
+        Scheme { detects_protocol: true, websocket: true, ..self }
     }
 
     const fn serving(self, protocol: Protocol) -> Scheme {
@@ -59,6 +78,36 @@ impl Scheme {
     }
 }
 
+/// Returns the addresses of plain AMQP. Those of `auto.listen` replace them if they take the default port.
+pub(crate) fn amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
+    let (amqp, auto) = (AMQP.addresses(settings)?, AUTO.addresses(settings)?);
+    let is_taken = match settings.get(AMQP.setting).1 {
+        Origin::Default => amqp.iter().any(|a| auto.iter().any(|b| overlap(*a, *b))),
+        _ => amqp.iter().all(|address| address.port() != 0 && auto.contains(address)),
+    };
+    Ok(if is_taken { auto } else { amqp })
+}
+
+/// Returns whether the plain AMQP listeners are those of `auto.listen`.
+fn is_amqp_auto(settings: &Effective) -> Result<bool, Mistake> {
+    let auto = AUTO.addresses(settings)?;
+    Ok(auto.iter().any(|address| address.port() != 0) && auto == amqp_addresses(settings)?)
+}
+
+/// Returns the schemes that need sockets of their own.
+fn configured(settings: &Effective) -> Result<impl Iterator<Item = Scheme>, Mistake> {
+    let shared = is_amqp_auto(settings)?.then_some(AUTO.name);
+    Ok(LAYERED
+        .into_iter()
+        .filter(move |scheme| !settings.list(scheme.setting).is_empty() && Some(scheme.name) != shared))
+}
+
+fn proxies(settings: &Effective) -> Result<TrustedProxies, Mistake> {
+    let rule = "must be IP addresses or networks such as 10.0.0.0/24";
+    TrustedProxies::parse(settings.list("proxy.trusted"))
+        .ok_or_else(|| crate::config::invalid(settings, "proxy.trusted", rule))
+}
+
 /// Checks the addresses of the optional listeners, also against each other and against `amqp` and `http`.
 pub(crate) fn check(settings: &Effective, amqp: &[SocketAddr], http: SocketAddr) -> Result<(), Mistake> {
     let invalid = |name, rule: &str| Err(crate::config::invalid(settings, name, rule));
@@ -67,7 +116,8 @@ pub(crate) fn check(settings: &Effective, amqp: &[SocketAddr], http: SocketAddr)
     }
     let mut taken: Vec<_> =
         amqp.iter().map(|&address| (address, "amqp.listen")).chain([(http, "http.listen")]).collect();
-    for scheme in LAYERED.into_iter().chain([HTTPS]) {
+    proxies(settings)?;
+    for scheme in configured(settings)?.chain([HTTPS]) {
         for address in scheme.addresses(settings)?.into_iter().filter(|address| address.port() != 0) {
             if let Some((other, name)) = taken.iter().find(|(other, _)| overlap(address, *other)) {
                 return invalid(scheme.setting, &format!("must use another port than {name}, which has {other}"));
@@ -120,17 +170,27 @@ pub(crate) struct Layered(Vec<(Scheme, Vec<Bound>)>);
 
 impl Layered {
     pub(crate) fn bind(settings: &Effective) -> Result<Layered, ExitReason> {
-        let configured = LAYERED.into_iter().filter(|scheme| !settings.list(scheme.setting).is_empty());
         let bind = |scheme: Scheme| {
             bind(&scheme.addresses(settings)?, scheme.protocol, names_ipv6(settings, scheme.setting))
                 .map(|bound| (scheme, bound))
         };
-        configured.map(bind).collect::<Result<_, _>>().map(Layered)
+        configured(settings)?.map(bind).collect::<Result<_, _>>().map(Layered)
     }
 
-    /// Returns the actual addresses of each scheme.
+    /// Takes over the plain AMQP listeners if their connections need a handshake. Returns those that are left.
+    pub(crate) fn take_amqp(&mut self, settings: &Effective, amqp: Vec<Bound>) -> Result<Vec<Bound>, Mistake> {
+        let is_auto = is_amqp_auto(settings)?;
+        if !is_auto && settings.list("proxy.trusted").is_empty() {
+            return Ok(amqp);
+        }
+        self.0.push((if is_auto { AUTO } else { AMQP }, amqp));
+        Ok(Vec::new())
+    }
+
+    /// Returns the actual addresses of each optional scheme.
     pub(crate) fn addresses(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
-        self.0.iter().map(|(scheme, bound)| (scheme.name, bound.iter().map(Bound::address).collect())).collect()
+        let optional = self.0.iter().filter(|(scheme, _)| scheme.name != AMQP.name);
+        optional.map(|(scheme, bound)| (scheme.name, bound.iter().map(Bound::address).collect())).collect()
     }
 
     /// Returns the actual addresses of each setting.
@@ -157,9 +217,13 @@ impl Layered {
             let mut layers = Layers::default();
             layers.tls = scheme.tls.then(|| tls.expect("the settings require a certificate").clone());
             //= amqp10 5.2
-            layers.tls_preamble = (scheme.name == AMQPS.name).then_some(*b"AMQP\x02\x01\0\0");
+            layers.tls_preamble =
+                (scheme.name == AMQPS.name || scheme.detects_protocol).then_some(*b"AMQP\x02\x01\0\0");
             layers.websocket = scheme.websocket.then(|| Arc::new(websocket_options(settings, scheme.protocol)));
-            layers.detect_websocket = scheme.protocol == Protocol::Stomp;
+            layers.detect_websocket = scheme.protocol == Protocol::Stomp || scheme.detects_protocol;
+            layers.detect_protocol =
+                scheme.detects_protocol.then(|| Arc::new(websocket_options(settings, Protocol::Stomp)));
+            layers.proxies = proxies(settings)?;
             layers.protocol = scheme.protocol;
             listeners.extend(open(bound, scheme.protocol)?.into_iter().map(|listener| (listener, layers.clone())));
         }

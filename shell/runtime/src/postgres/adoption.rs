@@ -66,6 +66,8 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         ("openwire.listen_tls", ""),
         ("stomp.listen", ""),
         ("stomp.listen_tls", ""),
+        ("auto.listen", ""),
+        ("auto.listen_tls", ""),
         ("http.listen", ANY_LOOPBACK_PORT),
         ("http.listen_tls", ""),
         ("cluster.redistribute", "true"),
