@@ -4,16 +4,12 @@ use crate::End;
 use crate::endpoint::Endpoint;
 use clap::Args;
 use packhorse_tls::rustls::pki_types::ServerName;
-use packhorse_tls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use packhorse_tls::rustls::{ClientConfig, ClientConnection};
 use packhorse_tls::{ClientOptions, explain, server_name};
 use std::fmt::Display;
-use std::io::{self, Read, Write};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
-};
 
 /// The files for `amqps://` and `https://`.
 #[derive(Args, Clone)]
@@ -81,57 +77,8 @@ impl Tls {
         ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)
     }
 
-    /// Returns an HTTPS client. ureq's own TLS support cannot take a rustls configuration.
+    /// Returns an HTTPS client.
     pub(crate) fn agent(self, config: ureq::config::Config) -> ureq::Agent {
-        ureq::Agent::with_parts(config, ().chain(TcpConnector::default()).chain(self), DefaultResolver::default())
-    }
-}
-
-impl<In: Transport> Connector<In> for Tls {
-    type Out = Https;
-
-    fn connect(&self, details: &ConnectionDetails<'_>, tcp: Option<In>) -> Result<Option<Https>, ureq::Error> {
-        let Some(tcp) = tcp else { return Ok(None) };
-        let socket = TransportAdapter::new(tcp.boxed(), Arc::clone(&details.current_time));
-        let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
-        Ok(Some(Https { stream: StreamOwned::new(self.connection()?, socket), buffers }))
-    }
-}
-
-/// An HTTPS connection. The first write runs the handshake.
-pub(crate) struct Https {
-    stream: StreamOwned<ClientConnection, TransportAdapter>,
-    buffers: LazyBuffers,
-}
-
-impl std::fmt::Debug for Https {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Https").finish_non_exhaustive()
-    }
-}
-
-impl Transport for Https {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        &mut self.buffers
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
-        self.stream.sock.set_timeout(timeout);
-        Ok(self.stream.write_all(&self.buffers.output()[..amount])?)
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
-        self.stream.sock.set_timeout(timeout);
-        let amount = self.stream.read(self.buffers.input_append_buf())?;
-        self.buffers.input_appended(amount);
-        Ok(amount > 0)
-    }
-
-    fn is_open(&mut self) -> bool {
-        self.stream.sock.get_mut().is_open()
-    }
-
-    fn is_tls(&self) -> bool {
-        true
+        packhorse_https::agent(config, self.config, self.name)
     }
 }

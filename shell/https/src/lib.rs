@@ -1,0 +1,68 @@
+//! A blocking HTTPS client. ureq's own TLS support cannot take a rustls configuration.
+
+use packhorse_tls::rustls::pki_types::ServerName;
+use packhorse_tls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+};
+
+/// Returns a client whose connections all use TLS and expect the certificate of `name`.
+pub fn agent(config: ureq::config::Config, tls: Arc<ClientConfig>, name: ServerName<'static>) -> ureq::Agent {
+    ureq::Agent::with_parts(config, ().chain(TcpConnector::default()).chain(Tls(tls, name)), DefaultResolver::default())
+}
+
+#[derive(Debug)]
+struct Tls(Arc<ClientConfig>, ServerName<'static>);
+
+impl<In: Transport> Connector<In> for Tls {
+    type Out = Https;
+
+    fn connect(&self, details: &ConnectionDetails<'_>, tcp: Option<In>) -> Result<Option<Https>, ureq::Error> {
+        let Some(tcp) = tcp else { return Ok(None) };
+        let connection = ClientConnection::new(Arc::clone(&self.0), self.1.clone()).map_err(io::Error::other)?;
+        let socket = TransportAdapter::new(tcp.boxed(), Arc::clone(&details.current_time));
+        let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
+        Ok(Some(Https { stream: StreamOwned::new(connection, socket), buffers }))
+    }
+}
+
+/// An HTTPS connection. The first write runs the handshake.
+struct Https {
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+    buffers: LazyBuffers,
+}
+
+impl std::fmt::Debug for Https {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Https").finish_non_exhaustive()
+    }
+}
+
+impl Transport for Https {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        Ok(self.stream.write_all(&self.buffers.output()[..amount])?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
+}
