@@ -1,6 +1,6 @@
 //! A snapshot of the users that decides what a principal may do.
 
-use crate::{Error, ErrorKind, Policy, Principal, Right, Rights, Role, User, Users, shell_word};
+use crate::{Error, ErrorKind, Policy, Principal, Provider, Right, Rights, Role, User, Users, shell_word};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -79,11 +79,12 @@ impl Access {
     }
 
     /// Returns the principal's account, if it has one. Fails if its login is no longer valid.
-    pub fn account(&self, principal: &Principal) -> Result<Option<&User>, Error> {
+    pub fn account<'a>(&'a self, principal: &'a Principal) -> Result<Option<&'a User>, Error> {
         match principal {
             Principal::System => Ok(None),
             Principal::Guest(_) if self.has_guests() => Ok(None),
             Principal::Guest(_) => Err(ErrorKind::Denied.error("the broker now requires a login as a configured user")),
+            Principal::External(user) => user.account(&self.policy.groups).map(Some),
             Principal::User { name, id } => match self.user(name) {
                 Some(user) if user.id == *id => Ok(Some(user)),
                 _ => Err(ErrorKind::Denied.error(format!("user {name:?} was removed"))),
@@ -119,6 +120,9 @@ impl Access {
         let advice = match self.account(principal)? {
             None => "log in as a user who has it".into(),
             Some(user) if user.role == Role::Viewer => "the role viewer is read-only".into(),
+            Some(_) if matches!(principal, Principal::External(_)) => {
+                "an administrator can add it to a [[group]]".into()
+            }
             // A narrower grant would take the default permissions away.
             Some(user) if user.has_default_permissions() => format!("{grant} '#' {},{right}", user.rights(address)),
             Some(_) => format!("{grant} {} {right}", shell_word(address)),
@@ -128,13 +132,22 @@ impl Access {
 
     /// Checks the sender that a message names: a user may name only itself, and a guest may name no user.
     pub fn check_user_id(&self, principal: &Principal, user_id: &[u8]) -> Result<(), Error> {
+        let has_prefix = |name: &str| {
+            let provider = name.split_once(':').and_then(|(prefix, _)| Provider::by_name(prefix));
+            provider.is_some_and(|provider| self.policy.providers.contains(&provider))
+        };
+        let is_reserved = || str::from_utf8(user_id).is_ok_and(|name| self.user(name).is_some() || has_prefix(name));
         let rule = match principal {
-            Principal::User { name, .. } if !user_id.is_empty() && user_id != name.as_bytes() => {
+            Principal::External(user) if user_id == user.name_at_provider().as_bytes() && !is_reserved() => {
+                return Ok(());
+            }
+            _ if let Some(name) = principal.user()
+                && !user_id.is_empty()
+                && user_id != name.as_bytes() =>
+            {
                 format!("must be absent or the authenticated user {name:?}")
             }
-            Principal::Guest(_) if str::from_utf8(user_id).is_ok_and(|name| self.user(name).is_some()) => {
-                "must not name a user without that user's login".into()
-            }
+            Principal::Guest(_) if is_reserved() => "must not name a user without that user's login".into(),
             _ => return Ok(()),
         };
         let shown = String::from_utf8_lossy(&user_id[..user_id.len().min(64)]);
@@ -143,12 +156,14 @@ impl Access {
 
     /// Counts one more resource for the principal. Fails at the user's limit.
     pub fn acquire(&self, principal: &Principal, resource: Resource) -> Result<Permit, Error> {
-        let Some(user) = self.account(principal)? else { return Ok(Permit(None)) };
+        let Some((user, usage)) = self.account(principal)?.zip(self.usage.get(principal.name())) else {
+            return Ok(Permit(None));
+        };
         let (what, limit) = match resource {
             Resource::Connection => ("connections", user.limits.connections),
             Resource::Link => ("links", user.limits.links),
         };
-        let (usage, limit) = (&self.usage[principal.name()], limit.unwrap_or(u32::MAX));
+        let limit = limit.unwrap_or(u32::MAX);
         usage[resource as usize]
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1))
             .map_err(|count| limit_reached(principal.name(), what, count, limit))?;

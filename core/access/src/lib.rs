@@ -4,6 +4,7 @@
 //! questions of shards and of the management API. Nothing here hashes a password or knows a protocol.
 
 mod access;
+mod external;
 mod login;
 mod principal;
 mod rights;
@@ -11,6 +12,7 @@ mod user;
 mod users;
 
 pub use access::{Access, Permit, Resource};
+pub use external::{ExternalUser, Group, Identity, Provider};
 pub use login::{Attempt, Channel, Policy, Proof, Verdict};
 pub use principal::{Principal, split_client};
 pub use rights::{Right, Rights, Role};
@@ -33,6 +35,8 @@ pub enum ErrorKind {
     Conflict,
     /// The users cannot be read or written.
     Storage,
+    /// An identity provider cannot be asked.
+    Unavailable,
 }
 
 /// A refusal. Its text never contains a secret.

@@ -1,9 +1,9 @@
 //! Which logins a connection may try, and the attempts that the shell checks.
 
-use crate::{Access, PasswordHash, Principal, Token};
+use crate::{Access, Error, Group, Identity, PasswordHash, Principal, Provider, Token};
 use packhorse_sasl::Mechanism;
 use packhorse_sasl::scram::{self, Verifier};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The settings that govern logins once users are configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,12 +17,23 @@ pub struct Policy {
     pub mechanisms: Vec<Mechanism>,
     /// The origins of web pages, besides its own, that may call the management API.
     pub allowed_origins: Vec<String>,
+    /// The identity providers that are configured.
+    pub providers: Vec<Provider>,
+    /// What their users may do.
+    pub groups: Vec<Group>,
 }
 
 impl Default for Policy {
     fn default() -> Policy {
         let mechanisms = vec![Mechanism::External, Mechanism::ScramSha256, Mechanism::Plain];
-        Policy { loopback_guests: false, allow_plaintext: false, mechanisms, allowed_origins: Vec::new() }
+        Policy {
+            loopback_guests: false,
+            allow_plaintext: false,
+            mechanisms,
+            allowed_origins: Vec::new(),
+            providers: Vec::new(),
+            groups: Vec::new(),
+        }
     }
 }
 
@@ -59,6 +70,17 @@ pub struct Attempt {
     pub hash: PasswordHash,
     /// The evidence.
     pub proof: Proof,
+    /// Who checks the password in place of the hash.
+    pub provider: Option<Provider>,
+    /// That provider's answer, which the shell sets before the verdict.
+    pub identity: OnceLock<Result<Identity, Error>>,
+}
+
+impl Attempt {
+    /// Explains [`Verdict::Busy`] to a client.
+    pub fn why_unchecked(&self) -> &'static str {
+        if self.provider.is_some() { "the identity provider is unavailable" } else { "too many logins are waiting" }
+    }
 }
 
 /// The result of checking an [`Attempt`].
@@ -68,7 +90,7 @@ pub enum Verdict {
     Right,
     /// The name or the proof is wrong.
     Wrong,
-    /// Too many attempts are waiting, and this one was not checked.
+    /// Too many attempts are waiting or the provider is unavailable, so this one was not checked.
     Busy,
 }
 
@@ -84,11 +106,15 @@ impl Access {
     }
 
     /// Returns whether to offer a mechanism. Clients pick the strongest offer and do not fall back, so one that is
-    /// bound to fail is withheld: EXTERNAL for a certificate without a user, and SCRAM where any name is welcome.
+    /// bound to fail is withheld: EXTERNAL for a certificate without a user, and SCRAM where any name is welcome
+    /// or a provider may need the password.
     pub fn offers(&self, mechanism: Mechanism, channel: &Channel) -> bool {
         let enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
         match mechanism {
             Mechanism::External => enabled && channel.identity.as_deref().is_some_and(|name| self.user(name).is_some()),
+            Mechanism::ScramSha256 if !self.policy().providers.is_empty() && self.offers(Mechanism::Plain, channel) => {
+                false
+            }
             Mechanism::ScramSha256 => enabled && !self.admits_guest(channel),
             Mechanism::Plain => enabled && self.admits_secrets(channel) || self.admits_guest(channel),
             Mechanism::Anonymous => self.admits_guest(channel),
@@ -101,18 +127,28 @@ impl Access {
         let secret = self.users().map_or(&[0; 32], |users| users.secret());
         let decoy = PasswordHash { argon2id: String::new(), scram: Verifier::decoy(secret, &user) };
         let hash = self.user(&user).and_then(|user| user.password.as_ref()).unwrap_or(&decoy).clone();
-        Attempt { peer: channel.peer.clone(), user, hash, proof }
+        let provider = if let Proof::Password(password) = &proof { self.provider_for(&user, password) } else { None };
+        Attempt { peer: channel.peer.clone(), user, hash, proof, provider, identity: OnceLock::new() }
     }
 
     /// Returns who has logged in. An attempt fails if the password was changed while it waited.
     pub fn conclude(&self, attempt: &Attempt, verdict: Verdict) -> Option<Principal> {
+        if attempt.provider.is_some() {
+            return self.conclude_external(attempt)?.ok().filter(|_| verdict == Verdict::Right);
+        }
         let is_current = self.user(&attempt.user)?.password.as_ref() == Some(&attempt.hash);
         self.principal(&attempt.user).filter(|_| verdict == Verdict::Right && is_current)
+    }
+
+    fn conclude_external(&self, attempt: &Attempt) -> Option<Result<Principal, Error>> {
+        let (provider, identity) = attempt.provider.zip(attempt.identity.get())?;
+        Some(identity.clone().and_then(|identity| self.admit_identity(provider, &identity)))
     }
 
     /// Describes a failed attempt for the log. An unknown name is omitted, because it may be a misplaced password.
     pub fn describe_failure(&self, attempt: &Attempt) -> String {
         match self.user(&attempt.user) {
+            _ if let Some(Err(error)) = self.conclude_external(attempt) => error.text,
             Some(_) => format!("wrong password for user {:?}", attempt.user),
             None => "unknown user".into(),
         }

@@ -1,5 +1,6 @@
 //! The identity behind a request, and how stored state is tied to it.
 
+use crate::ExternalUser;
 use packhorse_sasl::scram;
 use std::sync::Arc;
 
@@ -22,6 +23,8 @@ pub enum Principal {
         /// [`crate::User::id`] at the time of the login.
         id: u32,
     },
+    /// A user who has logged in through an identity provider.
+    External(Arc<ExternalUser>),
 }
 
 impl Principal {
@@ -31,12 +34,27 @@ impl Principal {
             Principal::System => "system",
             Principal::Guest(name) => name.as_deref().unwrap_or("anonymous"),
             Principal::User { name, .. } => name,
+            Principal::External(user) => &user.name,
         }
     }
 
     /// Returns the verified user name.
     pub fn user(&self) -> Option<&Arc<str>> {
-        if let Principal::User { name, .. } = self { Some(name) } else { None }
+        match self {
+            Principal::User { name, .. } => Some(name),
+            Principal::External(user) => Some(&user.name),
+            _ => None,
+        }
+    }
+
+    /// Returns the verified user name, with what [`crate::Access::principal_from_node`] needs besides.
+    pub fn for_other_node(&self) -> Option<String> {
+        if let Principal::External(user) = self { Some(user.with_groups()) } else { self.user().map(Arc::to_string) }
+    }
+
+    /// Returns when the login ends, in milliseconds since 1970. Whoever keeps a principal must enforce that.
+    pub fn expires_ms(&self) -> Option<i64> {
+        if let Principal::External(user) = self { user.expires_ms } else { None }
     }
 
     /// Maps an id that a client chose into its user's namespace, which no other user can reach.

@@ -116,6 +116,8 @@ pub enum Malformed {
 
 /// Longest user name or password, in bytes (RFC 4616 says 255 characters at least for each).
 pub const PART_LIMIT_BYTES: usize = 1024;
+/// The limit for a password that is a JSON Web Token. The encoding of its header begins with `ey`.
+pub const TOKEN_LIMIT_BYTES: usize = 32 << 10;
 
 /// Parses the first message of a client. An absent initial response of ANONYMOUS is an empty trace.
 pub fn parse(mechanism: Mechanism, response: &[u8]) -> Result<Claim, Malformed> {
@@ -135,15 +137,17 @@ fn plain(response: &[u8]) -> Result<Claim, Malformed> {
     if nuls != 2 {
         return Err(Malformed::Parts { nuls });
     }
-    let mut parts = response.split(|b| *b == 0).map(|part| {
-        if part.len() > PART_LIMIT_BYTES {
+    let mut parts = response.split(|b| *b == 0).enumerate().map(|(at, part)| {
+        let is_token = at == 2 && part.starts_with(b"ey");
+        if part.len() > if is_token { TOKEN_LIMIT_BYTES } else { PART_LIMIT_BYTES } {
             return Err(Malformed::TooLong { bytes: part.len() });
         }
         core::str::from_utf8(part).map_err(|_| Malformed::NotUtf8)
     });
     let mut part = || parts.next().unwrap_or(Err(Malformed::Parts { nuls }));
     let (acting, user, password) = (part()?, part()?, part()?);
-    if user.is_empty() {
+    // A token names its user.
+    if user.is_empty() && !password.starts_with("ey") {
         return Err(Malformed::NoUser);
     }
     if !acting.is_empty() && acting != user {

@@ -32,7 +32,7 @@ pub fn new_token() -> String {
 /// Reads a password from a file or pipe, without a byte order mark and final line endings.
 pub fn read_password(source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    source.take(8 * PART_LIMIT_BYTES as u64).read_to_end(&mut bytes)?;
+    source.take(2 * packhorse_sasl::TOKEN_LIMIT_BYTES as u64).read_to_end(&mut bytes)?;
     let text = String::from_utf8(bytes).map_err(|_| io::Error::other("the password must be UTF-8 text"))?;
     Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into())
 }

@@ -32,7 +32,7 @@ impl TxnWork {
         Some(Box::new(match request {
             TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
-                let user = self.user.user().map_or("", |name| name);
+                let user = self.user.for_other_node().unwrap_or_default();
                 forwarded(TxnOwner::OfBranch(xid.clone()), format!("{verb} {xid} {user}"))
             }
             TxnRequest::Status(token) => {
@@ -71,7 +71,8 @@ impl Branches<'_> {
             }
             (verb, xid, user) => {
                 let (_, verb) = VERBS.into_iter().find(|(name, _)| *name == verb)?;
-                let user = if user.is_empty() { Principal::Guest(None) } else { self.cx.access.principal(user)? };
+                let user =
+                    if user.is_empty() { Principal::Guest(None) } else { self.cx.access.principal_from_node(user)? };
                 let input = Input::Xa { to, xid: Xid::parse(xid).ok()?, verb, start: None };
                 match self.cx.access.role(&user)? {
                     Role::Admin => self.cx.outbox.tell_home(input),

@@ -1,6 +1,7 @@
 //! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
 
-use super::{LoginStep, Notice, PeerLogin, Session, clip};
+use super::login::refusal;
+use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, XaMode};
 use crate::mail::{ClientIdEvent, Exclusivity};
@@ -11,6 +12,10 @@ use std::sync::Arc;
 
 /// How long a connection waits for a client id in use, whose holder may have just closed or lost its socket.
 const GRACE_MS: u64 = 500;
+/// How soon a connection hears again that its token has expired, since it may have been in the middle of its handshake.
+const EXPIRY_REPEAT_MS: u64 = 100;
+/// A token that lasts longer ends its connection after this time.
+const MAX_TOKEN_LIFE_MS: i64 = 10 * 365 * 86_400_000;
 
 /// What a client presents in one step of a login.
 pub(crate) enum Credentials<'a> {
@@ -50,6 +55,8 @@ pub(super) struct Admission {
     wait: Wait,
     /// The monotonic time at which the wait fails.
     deadline_ms: Option<u64>,
+    /// The monotonic time at which the token of the login expires.
+    expires_ms: Option<u64>,
     /// The ids that the connection holds or waits for, oldest first.
     claims: Vec<Arc<str>>,
     is_logged_out: bool,
@@ -57,11 +64,11 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(deadline_ms: Option<u64>) -> Admission {
-        Admission { wait: Wait::Handshake, deadline_ms, claims: Vec::new(), is_logged_out: false }
+        Admission { wait: Wait::Handshake, deadline_ms, expires_ms: None, claims: Vec::new(), is_logged_out: false }
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        self.deadline_ms.filter(|_| self.wait != Wait::Verdict)
+        earliest(self.deadline_ms.filter(|_| self.wait != Wait::Verdict), self.expires_ms)
     }
 
     pub(super) fn end_handshake(&mut self) {
@@ -70,6 +77,10 @@ impl Admission {
 
     pub(super) fn poll_timeout(&mut self, now_ms: u64) -> Option<Notice> {
         self.deadline_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        if self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.expires_ms = Some(now_ms + EXPIRY_REPEAT_MS);
+            return Some(Notice::Revoked(expired()));
+        }
         self.deadline_ms = None;
         Some(if self.wait == Wait::ClientId { Notice::ClientIdInUse } else { Notice::LoginTimeout })
     }
@@ -97,6 +108,10 @@ impl Admission {
             }
         }
     }
+}
+
+fn expired() -> Error {
+    refusal("the token has expired; connect again with a new one")
 }
 
 impl Session {
@@ -138,7 +153,10 @@ impl Session {
     ///
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
     pub(crate) fn admit(&mut self, broker: &Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
-        let result = self.txns.admit(broker, &self.peer.user, xa_mode);
+        let left_ms = self.peer.user.expires_ms().map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
+        let result =
+            if left_ms == Some(0) { Err(expired()) } else { self.txns.admit(broker, &self.peer.user, xa_mode) };
+        self.admission.expires_ms = left_ms.map(|ms| broker.mono_ms() + ms as u64);
         self.peer.is_authenticated |= result.is_ok();
         self.admission.deadline_ms =
             result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
@@ -177,6 +195,7 @@ impl Session {
     ///
     /// The connection's links must be closed. The socket may log in again.
     pub(crate) fn log_out(&mut self, broker: &mut Broker<'_>) {
+        self.admission.expires_ms = None;
         if !std::mem::replace(&mut self.admission.is_logged_out, true) {
             self.txns.close_connection(broker, self.peer.origin.connection);
         }

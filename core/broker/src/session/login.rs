@@ -4,7 +4,7 @@ use crate::error::{Error, ErrorKind};
 use crate::io::{Effect, LoginCheck};
 use crate::links::Broker;
 use crate::mail::Principal;
-use packhorse_access::{Access, Attempt, Channel, Proof, Verdict};
+use packhorse_access::{Access, Attempt, Channel, Proof, Provider, Verdict};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::scram;
 use packhorse_sasl::{Claim, Mechanism};
@@ -30,7 +30,7 @@ enum State {
     },
     /// The result is known, and waits for the throttle.
     Throttled {
-        _attempt: Arc<Attempt>,
+        attempt: Arc<Attempt>,
         result: Box<Result<LoginStep, Error>>,
     },
 }
@@ -71,7 +71,11 @@ impl Login {
         let claim = packhorse_sasl::parse(mechanism, response.unwrap_or_default());
         let principal = match claim.map_err(|malformed| refusal(malformed.to_string()))? {
             Claim::Anonymous => Principal::Guest(None),
-            Claim::Password { user, .. } if access.admits_guest(&self.channel) && access.user(&user).is_none() => {
+            Claim::Password { user, password }
+                if access.admits_guest(&self.channel)
+                    && access.user(&user).is_none()
+                    && access.provider_for(&user, &password).is_none() =>
+            {
                 Principal::Guest(Some(user.into()))
             }
             Claim::Password { user, password } => {
@@ -106,7 +110,9 @@ impl Login {
             (user, "") if access.offers(Mechanism::External, channel) => {
                 self.authenticate(broker, Mechanism::External, Some(user.as_bytes()))
             }
-            ("", _) => self.authenticate(broker, Mechanism::Anonymous, None),
+            ("", password) if access.provider_for("", password) != Some(Provider::Oidc) => {
+                self.authenticate(broker, Mechanism::Anonymous, None)
+            }
             _ if !access.is_open() && !access.admits_secrets(channel) => {
                 Err(refusal("a password from beyond loopback needs TLS, unless auth.allow_plaintext is set"))
             }
@@ -143,7 +149,7 @@ impl Login {
     ) -> LoginStep {
         // No user's name contains a colon.
         let attempt = broker.access().attempt(&self.channel, ":cluster", Proof::Checked(result.is_ok()));
-        self.state = State::Throttled { _attempt: self.request_check(broker, attempt), result: Box::new(result) };
+        self.state = State::Throttled { attempt: self.request_check(broker, attempt), result: Box::new(result) };
         LoginStep::Pending
     }
 
@@ -157,7 +163,9 @@ impl Login {
     /// Handles `Event::Login`. An error of kind `Limit` is temporary.
     pub(super) fn finish_login(&mut self, broker: &mut Broker<'_>, verdict: Verdict) -> Result<LoginStep, Error> {
         match std::mem::take(&mut self.state) {
-            _ if verdict == Verdict::Busy => Err(Error::new(ErrorKind::Limit, "too many logins are waiting")),
+            State::AwaitsVerdict { attempt, .. } | State::Throttled { attempt, .. } if verdict == Verdict::Busy => {
+                Err(Error::new(ErrorKind::Limit, attempt.why_unchecked()))
+            }
             State::Throttled { result, .. } => *result,
             State::AwaitsVerdict { attempt, final_data } => match broker.access().conclude(&attempt, verdict) {
                 Some(principal) => Ok(LoginStep::Accepted(principal, final_data)),
@@ -179,6 +187,9 @@ fn not_offered(access: &Access, mechanism: Mechanism, channel: &Channel) -> Erro
         (Mechanism::Anonymous, _) => "users are configured, so the client needs a name and password or a certificate",
         (Mechanism::Plain, _) if !access.admits_secrets(channel) => {
             "use TLS or SCRAM-SHA-256, or set auth.allow_plaintext"
+        }
+        (Mechanism::ScramSha256, _) if !access.policy().providers.is_empty() => {
+            "an identity provider is configured, so use PLAIN"
         }
         (Mechanism::External, None) => "the client presented no certificate",
         (Mechanism::External, Some(name)) if access.user(name).is_none() => {

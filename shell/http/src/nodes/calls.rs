@@ -94,7 +94,7 @@ impl Nodes {
         let (app, node, is_read) = (Arc::clone(&self.app), node.to_owned(), call.method.is_safe());
         let request = json!({
             "method": call.method.as_str(), "uri": call.uri, "content_type": call.content_type, "body": call.body,
-            "node": app.node.name, "user": self.principal.user().map(|name| &**name),
+            "node": app.node.name, "user": self.principal.for_other_node(),
             "account": account_digest(&app.node.access(), &self.principal),
         });
         let timeout_ms = match () {

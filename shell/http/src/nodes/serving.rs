@@ -88,7 +88,7 @@ fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
     let detail = match request["user"].as_str() {
         None if access.is_open() => return Ok(Principal::Guest(None)),
         None => "that node requires a login".into(),
-        Some(name) if let Some(user) = access.principal(name).filter(is_same) => return Ok(user),
+        Some(name) if let Some(user) = access.principal_from_node(name).filter(is_same) => return Ok(user),
         Some(name) => format!("user {name:?} is missing or different on that node; see `packhorse cluster catalog`"),
     };
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))

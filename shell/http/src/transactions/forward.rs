@@ -79,7 +79,7 @@ pub(crate) async fn include_other_nodes(
         method: head.method.to_string(),
         uri: head.uri.to_string(),
         body: String::from_utf8_lossy(&body).into(),
-        user: asked.caller.principal().user().map(|name| name.to_string()),
+        user: asked.caller.principal().for_other_node(),
         node: app.node.name.clone(),
     });
     let local = next.run(Request::from_parts(head, body.into())).await;
@@ -144,7 +144,7 @@ pub async fn answer_forwarded(gateway: Arc<Gateway>, node: Arc<Node>, request: &
     let Forwarded { method, uri, body, user, node: origin } = serde_json::from_str(request).ok()?;
     let request = Request::builder().method(&*method).uri(uri).header(header::CONTENT_TYPE, "application/json");
     let (mut head, body) = request.body(Body::from(body)).ok()?.into_parts();
-    let principal = user.map_or(Some(Principal::Guest(None)), |name| node.access().principal(&name))?;
+    let principal = user.map_or(Some(Principal::Guest(None)), |name| node.access().principal_from_node(&name))?;
     let channel = Channel { peer: format!("node {origin}").into(), ..Channel::default() };
     let caller = Caller::new(principal, node.accounts(), &channel, &head);
     head.extensions.insert(caller);

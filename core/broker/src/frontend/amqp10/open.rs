@@ -28,6 +28,10 @@ impl Connection {
         let admitted = self.session.admit_client(broker, introduction.unwrap_or_default());
         if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
             self.refuse_open(broker, &why);
+        } else if is_tunnel && matches!(self.session.peer.user, crate::mail::Principal::External(_)) {
+            // Its rights are needed while it is away, to keep topic messages for it.
+            let text = "a bridge must log in with an account of this broker, not through OIDC or LDAP";
+            self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
         } else if is_tunnel {
             self.accept_open(broker, &[tunnel::CAPABILITY]);
             let remote = self.remote.get_or_insert_default();

@@ -101,7 +101,7 @@ impl Search {
     fn question(&self, cx: &Context, node: BrokerId) -> Request {
         let XaRequest { user, mode, query, .. } = &self.request;
         let client = Client {
-            user: user.user().map(ToString::to_string),
+            user: user.for_other_node(),
             is_admin: cx.access.role(user) == Some(Role::Admin),
             replays: *mode == XaMode::Replaying,
         };

@@ -125,7 +125,7 @@ impl Branches<'_> {
         let is_disputed = |name| self.cx.catalog.conflicts().any(|it| it.kind == Kind::User as u8 && it.name == name);
         let user = match client.user.as_deref() {
             Some(name) if is_disputed(name) => return None,
-            Some(name) => self.cx.access.principal(name)?,
+            Some(name) => self.cx.access.principal_from_node(name)?,
             None => Principal::Guest(None),
         };
         let role = self.cx.access.role(&user)?;
