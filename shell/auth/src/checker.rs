@@ -4,6 +4,7 @@
 //! by [`Throttle`], so that a right password does not wait for the penalties of wrong ones.
 
 use crate::fair::FairQueue;
+use crate::providers::{BrowserLogin, IdentityProvider, Pool};
 use crate::secrets::{random, verify_password};
 use crate::throttle::Throttle;
 use packhorse_access::{Attempt, PasswordHash, Proof, Verdict};
@@ -29,12 +30,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Reply = Box<dyn FnOnce(Verdict) + Send>;
 /// An IPv4 address or an IPv6 /64 network.
-type Source = Option<IpAddr>;
+pub(crate) type Source = Option<IpAddr>;
 
-struct Job {
-    attempt: Weak<Attempt>,
-    reply: Reply,
-    arrived: Instant,
+pub(crate) struct Job {
+    pub(crate) attempt: Weak<Attempt>,
+    pub(crate) reply: Reply,
+    pub(crate) arrived: Instant,
 }
 
 /// A handle on the checking thread, which ends with its last handle.
@@ -42,6 +43,7 @@ struct Job {
 pub struct Checker {
     jobs: Sender<Job>,
     has_backlog: Arc<AtomicBool>,
+    providers: Vec<Arc<Pool>>,
 }
 
 impl Checker {
@@ -49,11 +51,21 @@ impl Checker {
     pub fn start(failure_delay: Duration) -> io::Result<Checker> {
         let (sender, jobs) = channel();
         let has_backlog = Arc::<AtomicBool>::default();
-        let checker = Checker { jobs: sender, has_backlog: Arc::clone(&has_backlog) };
+        let checker = Checker { jobs: sender, has_backlog: Arc::clone(&has_backlog), providers: Vec::new() };
         std::thread::Builder::new()
             .name("logins".into())
             .spawn(move || Worker::new(failure_delay).run(&jobs, &has_backlog))?;
         Ok(checker)
+    }
+
+    /// Adds a provider to this handle and its later clones.
+    pub fn add_provider(&mut self, provider: Arc<dyn IdentityProvider>) -> io::Result<()> {
+        Pool::start(provider, &self.jobs).map(|pool| self.providers.push(pool))
+    }
+
+    /// Returns the login for browsers that a provider offers.
+    pub fn browser_login(&self) -> Option<Arc<dyn BrowserLogin>> {
+        self.providers.iter().find_map(|pool| Arc::clone(&pool.provider).browser_login())
     }
 
     /// Returns whether attempts are waiting to be hashed.
@@ -63,8 +75,14 @@ impl Checker {
 
     /// Submits an attempt without blocking. Dropping the attempt cancels the check and its reply.
     pub fn check(&self, attempt: Weak<Attempt>, reply: impl FnOnce(Verdict) + Send + 'static) {
+        let job = Job { attempt, reply: Box::new(reply), arrived: Instant::now() };
+        if let Some(attempt) = job.attempt.upgrade()
+            && let Some(pool) = self.providers.iter().find(|pool| Some(pool.provider.kind()) == attempt.provider)
+        {
+            return pool.submit(&attempt.peer, job);
+        }
         // The thread outlives every handle.
-        let _ = self.jobs.send(Job { attempt, reply: Box::new(reply), arrived: Instant::now() });
+        let _ = self.jobs.send(job);
     }
 }
 
@@ -142,7 +160,8 @@ impl Worker {
         let Some(attempt) = job.attempt.upgrade() else { return };
         let source = source(&attempt.peer);
         // A guess that is certain to fail delays right answers from now on, even if it is abandoned before its hash.
-        if matches!(&attempt.proof, Proof::Password(password) if self.cache.get(password, &attempt.hash) == Some(false))
+        if attempt.provider.is_none()
+            && matches!(&attempt.proof, Proof::Password(password) if self.cache.get(password, &attempt.hash) == Some(false))
         {
             self.throttle.note_failure(self.key(&attempt), job.arrived);
         }
@@ -211,12 +230,13 @@ impl Worker {
 /// Returns whether an attempt is right, unless it must be hashed. `held` counts the answers in the throttle.
 fn decide(cache: &Cache, held: usize, attempt: &Attempt) -> Option<bool> {
     match &attempt.proof {
+        _ if attempt.provider.is_some() => Some(matches!(attempt.identity.get(), Some(Ok(_)))),
         Proof::Password(password) => cache.get(password, &attempt.hash).filter(|is_right| *is_right || held >= FLOOD),
         proof => Some(matches!(proof, Proof::Checked(true))),
     }
 }
 
-fn source(peer: &str) -> Source {
+pub(crate) fn source(peer: &str) -> Source {
     Some(match peer.parse::<SocketAddr>().ok()?.ip().to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

@@ -6,11 +6,13 @@
 mod accounts;
 mod checker;
 mod fair;
+mod providers;
 mod secrets;
 mod throttle;
 
 pub use accounts::{Accounts, Replica, UserStore};
 pub use checker::Checker;
+pub use providers::{BrowserLogin, IdentityProvider};
 pub use secrets::{
     TOKEN_PREFIX, hash_password, hash_password_with_salt, is_argon2id, new_token, new_user_id, read_password,
 };
