@@ -1,0 +1,57 @@
+//! Has `jsonwebtoken` verify with ring, which TLS already uses.
+
+use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::signature::{Error, Verifier};
+use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
+use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
+
+static PROVIDER: CryptoProvider = CryptoProvider {
+    signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
+    verifier_factory: |algorithm, key| Ok(Box::new(PublicKey(*algorithm, key.clone()))),
+    key_utils: KeyUtils::new_unimplemented(),
+};
+
+pub(super) fn install() {
+    // It fails only when it is repeated.
+    let _ = PROVIDER.install_default();
+}
+
+struct PublicKey(Algorithm, DecodingKey);
+
+impl JwtVerifier for PublicKey {
+    fn algorithm(&self) -> Algorithm {
+        self.0
+    }
+}
+
+impl Verifier<Vec<u8>> for PublicKey {
+    fn verify(&self, message: &[u8], proof: &Vec<u8>) -> Result<(), Error> {
+        let result = match self.1.kind() {
+            DecodingKeyKind::RsaModulusExponent { n, e } => {
+                let parameters = match self.0 {
+                    Algorithm::RS256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+                    Algorithm::RS384 => &signature::RSA_PKCS1_2048_8192_SHA384,
+                    Algorithm::RS512 => &signature::RSA_PKCS1_2048_8192_SHA512,
+                    Algorithm::PS256 => &signature::RSA_PSS_2048_8192_SHA256,
+                    Algorithm::PS384 => &signature::RSA_PSS_2048_8192_SHA384,
+                    Algorithm::PS512 => &signature::RSA_PSS_2048_8192_SHA512,
+                    _ => return Err(Error::new()),
+                };
+                // Some providers publish the modulus with a sign byte.
+                RsaPublicKeyComponents { n: n.strip_prefix(&[0]).unwrap_or(n), e: &e[..] }
+                    .verify(parameters, message, proof)
+            }
+            DecodingKeyKind::SecretOrDer(point) => {
+                let algorithm: &'static dyn signature::VerificationAlgorithm = match self.0 {
+                    Algorithm::ES256 => &signature::ECDSA_P256_SHA256_FIXED,
+                    Algorithm::ES384 => &signature::ECDSA_P384_SHA384_FIXED,
+                    Algorithm::EdDSA => &signature::ED25519,
+                    _ => return Err(Error::new()),
+                };
+                UnparsedPublicKey::new(algorithm, point).verify(message, proof)
+            }
+        };
+        result.map_err(|_| Error::new())
+    }
+}
