@@ -14,6 +14,7 @@ mod exit;
 mod exit_marker;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod groups;
 mod journal;
 mod lifecycle;
 mod listeners;
@@ -23,6 +24,7 @@ mod monitoring;
 mod network;
 mod paths;
 mod postgres;
+mod providers;
 mod ready;
 mod registry;
 mod reload;

@@ -102,6 +102,7 @@ impl Flags {
 pub struct Effective {
     values: BTreeMap<&'static str, (Value, Origin)>,
     pub(crate) bridges: Vec<BridgeTable>,
+    pub(crate) groups: Vec<packhorse_access::Group>,
     addresses: Vec<(AddressRule, Origin)>,
     warnings: Vec<String>,
     /// The configuration file, unless it is a pipe, which can be read only once.
@@ -207,7 +208,16 @@ impl Effective {
     /// Expands the home directory in path settings, unless that would abandon a store at the literal path.
     fn expand_paths(&mut self) {
         let data = PathBuf::from(self.text("data.dir"));
-        for name in ["data.dir", "ready.file", "tls.cert", "tls.key", "tls.client_ca", "traces.ca_file"] {
+        for name in [
+            "data.dir",
+            "ready.file",
+            "tls.cert",
+            "tls.key",
+            "tls.client_ca",
+            "traces.ca_file",
+            "oidc.ca_file",
+            "ldap.ca_file",
+        ] {
             let (text, origin) = (self.text(name).to_string(), self.get(name).1.clone());
             if !text.starts_with(['~', '$']) {
                 continue;
@@ -228,7 +238,14 @@ impl Effective {
     /// The defaults alone.
     pub fn defaults() -> Effective {
         let values = SETTINGS.iter().map(|s| (s.name, ((s.default)(), Origin::Default))).collect();
-        Effective { values, bridges: Vec::new(), addresses: Vec::new(), warnings: Vec::new(), source: None }
+        Effective {
+            values,
+            bridges: Vec::new(),
+            groups: Vec::new(),
+            addresses: Vec::new(),
+            warnings: Vec::new(),
+            source: None,
+        }
     }
 
     /// Lays a file's text over what is there.
@@ -242,6 +259,10 @@ impl Effective {
         for (section, content) in table.get_ref() {
             if matches!(section.get_ref().as_ref(), "bridge" | "bridges") {
                 self.bridges.extend(bridges::parse(content, place)?);
+                continue;
+            }
+            if matches!(section.get_ref().as_ref(), "group" | "groups") {
+                self.groups.extend(crate::groups::parse(content, place)?);
                 continue;
             }
             if matches!(section.get_ref().as_ref(), "address" | "addresses") {

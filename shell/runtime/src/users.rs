@@ -7,6 +7,7 @@ use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
 use crate::network::Network;
 use crate::postgres::{self, UsersDatabase};
+use crate::providers;
 use crate::registry::Registry;
 use crate::reload::{Commit, Reloadable};
 use crate::users_file::UsersFile;
@@ -49,6 +50,8 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
     if !policy.allowed_origins.iter().all(|origin| origin.contains("://")) {
         return Err(invalid(settings, "http.allowed_origins", "must be origins such as https://console.example.com"));
     }
+    policy.providers = providers::configured(settings)?.iter().map(|provider| provider.kind()).collect();
+    policy.groups.clone_from(&settings.groups);
     Ok(policy)
 }
 
@@ -136,7 +139,21 @@ pub(crate) fn start(
         );
     }
     let failed = |error| ExitReason::system("start the login threads", &error);
-    Ok((accounts, Checker::start(Duration::from_millis(settings.number("auth.failure_delay_ms"))).map_err(failed)?))
+    let mut checker =
+        Checker::start(Duration::from_millis(settings.number("auth.failure_delay_ms"))).map_err(failed)?;
+    for provider in providers::configured(settings)? {
+        let kind = provider.kind().name();
+        if accounts.access().is_open() && !joins_cluster(settings) {
+            return Err(ExitReason::Config(format!(
+                "{kind} logins need a local administrator for when the provider is down; add one with `packhorse user add \
+                 admin --role admin` and --data or --store, or set auth.admin_password_file"
+            )));
+        } else if settings.groups.is_empty() {
+            tracing::warn!("the configuration file has no [[group]], so nobody can log in through {kind}");
+        }
+        checker.add_provider(provider).map_err(failed)?;
+    }
+    Ok((accounts, checker))
 }
 
 /// Connects the users file, if there is one, with the catalog of any cluster that the broker is in.

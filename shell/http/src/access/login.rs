@@ -5,7 +5,7 @@ use crate::problem::Problem;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use packhorse_access::{Attempt, Channel, Principal, Proof, Verdict};
+use packhorse_access::{Attempt, Channel, Principal, Proof, Provider, Verdict};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -46,6 +46,9 @@ pub(crate) async fn authenticate(
     } else if scheme.eq_ignore_ascii_case("bearer") {
         if let Some(principal) = access.token_owner(credentials.trim(), crate::node::wall_ms()) {
             return Ok((principal, Scheme::Bearer));
+        }
+        if access.provider_for("", credentials.trim()) == Some(Provider::Oidc) {
+            return Ok((check_password(node, channel, "", credentials.trim()).await?, Scheme::Bearer));
         }
         // A token cannot be guessed, but throttling also keeps failures from flooding the log.
         check(node, &Arc::new(access.attempt(channel, "", Proof::Checked(false)))).await?;
@@ -95,6 +98,10 @@ async fn check(node: &Node, attempt: &Arc<Attempt>) -> Result<Verdict, Problem> 
         let _ = sender.send(verdict);
     });
     verdict.await.ok().filter(|verdict| *verdict != Verdict::Busy).ok_or_else(|| {
-        Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", "too many logins are waiting; try again")
+        let detail = format!("{}; try again", attempt.why_unchecked());
+        match attempt.provider {
+            Some(_) => Problem::unavailable("provider-unavailable", detail),
+            None => Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-logins", detail),
+        }
     })
 }
