@@ -14,6 +14,7 @@ mod login;
 mod nodes;
 mod pages;
 mod sessions;
+mod sso;
 mod visit;
 
 use crate::access::browser;
@@ -67,6 +68,8 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
         .route("/console", get(erase(home)))
         .route("/console/", get(erase(home)))
         .route("/console/login", get(erase(login::show)).post(erase(login::log_in)))
+        .route(sso::START, get(erase(sso::start)))
+        .route(sso::CALLBACK, get(erase(sso::finish)))
         .route("/console/logout", post(erase(login::log_out)))
         .route("/console/actions/{action}", get(erase(actions::ask)).post(erase(actions::perform)));
     for (path, content_type, content) in ASSETS {

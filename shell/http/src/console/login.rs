@@ -1,11 +1,11 @@
 //! The login form and the session cookie.
 
-use super::Console;
-use super::form::Fields;
+use super::form::{Fields, url};
 use super::format::Text;
 use super::layout::{self, Page};
 use super::sessions::check_csrf;
 use super::visit::{Visit, console_role};
+use super::{Console, sso};
 use crate::access::channel;
 use crate::access::login::{check_password, require_privacy};
 use crate::problem::Problem;
@@ -17,6 +17,7 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
+use packhorse_access::{Access, Principal};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,13 +28,17 @@ const FORM_BYTES: usize = 16 << 10;
 struct Login<'a> {
     user: &'a str,
     error: Option<&'a str>,
+    /// The form is also shown under other paths.
+    action: String,
+    /// Where single sign-on begins, if it is configured.
+    sso_url: Option<String>,
 }
 
 pub(super) async fn show(State(console): State<Arc<Console>>, head: Parts) -> Response {
     match require_privacy(&console.app.node, &channel(&head.extensions)) {
         Err(problem) => layout::refusal(&console, &problem),
         Ok(()) if console.app.node.access().is_open() => Redirect::to("/").into_response(),
-        Ok(()) => Page::new("Log in", &Login { user: "", error: None }).for_anyone(&console),
+        Ok(()) => form_page(&console, &head, "", None),
     }
 }
 
@@ -42,20 +47,27 @@ pub(super) async fn log_in(State(console): State<Arc<Console>>, head: Parts, bod
         Ok(form) => form,
         Err(problem) => return layout::refusal(&console, &problem),
     };
-    match open_session(&console, &head, &form).await {
+    match check_form(&console, &head, &form).await {
         Ok(cookie) => {
             let query = Fields::parse(head.uri.query().unwrap_or_default().as_bytes());
             redirect_with_cookie(&head, own_page(query.get("next")), &cookie)
         }
         Err(problem) => {
             let error = if problem.code == "login-failed" { "wrong user name or password" } else { &problem.detail };
-            let page = Page::new("Log in", &Login { user: form.get("user"), error: Some(error) });
-            page.with_status(StatusCode::FORBIDDEN).for_anyone(&console)
+            form_page(&console, &head, form.get("user"), Some(error))
         }
     }
 }
 
-async fn open_session(console: &Console, head: &Parts, form: &Fields) -> Result<String, Problem> {
+pub(super) fn form_page(console: &Console, head: &Parts, user: &str, error: Option<&str>) -> Response {
+    let query = Fields::parse(head.uri.query().unwrap_or_default().as_bytes());
+    let link = |path| url(path, &[("next", query.get("next"))]);
+    let sso_url = sso::provider(console).map(|_| link(sso::START));
+    let page = Page::new("Log in", &Login { user, error, action: link("/console/login"), sso_url });
+    page.with_status(error.map_or(StatusCode::OK, |_| StatusCode::FORBIDDEN)).for_anyone(console)
+}
+
+async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<String, Problem> {
     let (node, channel) = (&console.app.node, channel(&head.extensions));
     require_privacy(node, &channel)?;
     if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
@@ -64,10 +76,21 @@ async fn open_session(console: &Console, head: &Parts, form: &Fields) -> Result<
     // Taken first, so that a session cannot outlive a change of the password during the check.
     let access = node.access();
     let principal = check_password(node, &channel, form.get("user").trim(), form.get("password")).await?;
-    console_role(&access, &principal)?;
+    open_session(console, head, &access, principal)
+}
+
+/// Returns the cookie of a new session, which replaces the browser's previous one.
+pub(super) fn open_session(
+    console: &Console,
+    head: &Parts,
+    access: &Access,
+    principal: Principal,
+) -> Result<String, Problem> {
+    console_role(access, &principal)?;
+    let channel = channel(&head.extensions);
     tracing::info!(target: "audit", user = principal.name(), peer = &*channel.peer, "audit: console login");
     console.sessions.close(cookie(&head.headers));
-    Ok(console.sessions.open(&access, principal, Instant::now()))
+    Ok(console.sessions.open(access, principal, Instant::now()))
 }
 
 pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
@@ -81,32 +104,42 @@ pub(super) async fn log_out(visit: Visit, head: Parts, body: Body) -> Response {
 }
 
 /// Keeps a crafted link from leading to another site after the login.
-fn own_page(next: &str) -> &str {
+pub(super) fn own_page(next: &str) -> &str {
     let is_page = next.starts_with("/console/") && next != "/console/logout";
     if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { "/" }
 }
 
 /// Browsers share cookies between ports, so brokers on one host need different names.
-fn cookie_name(headers: &HeaderMap) -> String {
+fn cookie_name(headers: &HeaderMap, purpose: &str) -> String {
     let port = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
-    format!("packhorse_session_{}", port.unwrap_or(0))
+    format!("packhorse_{purpose}_{}", port.unwrap_or(0))
 }
 
 /// Returns the session cookie, or an empty string.
 pub(super) fn cookie(headers: &HeaderMap) -> &str {
-    let prefix = cookie_name(headers) + "=";
+    cookie_for(headers, "session")
+}
+
+pub(super) fn cookie_for<'a>(headers: &'a HeaderMap, purpose: &str) -> &'a str {
+    let prefix = cookie_name(headers, purpose) + "=";
     let mut cookies =
         headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     cookies.find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&prefix)).unwrap_or_default()
 }
 
+/// Returns whether the browser uses TLS. Headers reveal TLS that a proxy has terminated.
+pub(super) fn uses_tls(head: &Parts) -> bool {
+    let says_https = |name| head.headers.get(name).is_some_and(|value| value.as_bytes().starts_with(b"https"));
+    head.extensions.get::<Encrypted>().is_some() || says_https("origin") || says_https("x-forwarded-proto")
+}
+
+pub(super) fn set_cookie(head: &Parts, purpose: &str, value: &str) -> (header::HeaderName, String) {
+    let (name, secure) = (cookie_name(&head.headers, purpose), if uses_tls(head) { "; Secure" } else { "" });
+    (header::SET_COOKIE, format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"))
+}
+
 fn redirect_with_cookie(head: &Parts, location: &str, value: &str) -> Response {
-    // The origin reveals TLS that a proxy has terminated.
-    let has_https_origin =
-        head.headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
-    let secure = if has_https_origin || head.extensions.get::<Encrypted>().is_some() { "; Secure" } else { "" };
-    let cookie = format!("{}={value}; Path=/; HttpOnly; SameSite=Lax{secure}", cookie_name(&head.headers));
-    ([(header::SET_COOKIE, cookie)], Redirect::to(location)).into_response()
+    ([set_cookie(head, "session", value)], Redirect::to(location)).into_response()
 }
 
 #[cfg(test)]
