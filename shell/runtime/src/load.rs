@@ -106,7 +106,7 @@ pub struct Effective {
     addresses: Vec<(AddressRule, Origin)>,
     warnings: Vec<String>,
     /// The configuration file, unless it is a pipe, which can be read only once.
-    source: Option<PathBuf>,
+    pub(crate) source: Option<PathBuf>,
 }
 
 impl Effective {

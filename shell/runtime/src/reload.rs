@@ -1,4 +1,4 @@
-//! Reloads on SIGHUP and over HTTP. Either every part takes its new state, or none does.
+//! Reloads on SIGHUP, over HTTP and when files change. Either every part takes its new state, or none does.
 //!
 //! Reloads have their own thread, so that a file that blocks cannot delay a shutdown.
 
@@ -7,7 +7,18 @@ use crate::load::Effective;
 use packhorse_http::{Node, ReloadRequest};
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, SystemTime};
+
+const WATCHED: [&str; 7] = [
+    "tls.cert",
+    "tls.key",
+    "tls.client_ca",
+    "cluster.secret_file",
+    "cluster.ca_file",
+    "cluster.cert_file",
+    "cluster.key_file",
+];
 
 /// Puts a prepared state into effect.
 pub(crate) type Commit = Box<dyn FnOnce()>;
@@ -53,11 +64,22 @@ impl Reloader {
         let Reloader { sender, triggers } = self;
         node.set_reloader(move |request| drop(sender.send(Some(request))));
         let run = move || {
-            for trigger in triggers {
+            let interval =
+                Some(settings.number("broker.watch_files_ms")).filter(|ms| *ms > 0).map(Duration::from_millis);
+            let mut seen = file_versions(&settings);
+            loop {
+                let (cause, trigger) = match triggers.recv_timeout(interval.unwrap_or(Duration::MAX)) {
+                    Ok(None) => ("SIGHUP", None),
+                    Ok(request) => ("HTTP request", request),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                    Err(_) if file_versions(&settings) == seen => continue,
+                    Err(_) => ("a file has changed", None),
+                };
+                seen = file_versions(&settings);
                 let result = reload(&mut settings, &parts)
                     .map_err(|error| format!("reload failed, so the previous configuration stays in use: {error}"));
                 node.set_config(settings.to_json());
-                log(if trigger.is_some() { "HTTP request" } else { "SIGHUP" }, &result);
+                log(cause, &result);
                 if let Some(request) = trigger {
                     request.finish(result);
                 }
@@ -65,6 +87,13 @@ impl Reloader {
         };
         std::thread::Builder::new().name("reload".into()).spawn(run).map(drop)
     }
+}
+
+/// Returns the modification time and length of the files that a reload applies. Symbolic links are followed.
+fn file_versions(settings: &Effective) -> Vec<Option<(SystemTime, u64)>> {
+    let named = WATCHED.iter().map(|name| std::path::Path::new(settings.text(name)));
+    let files = named.chain(settings.source.as_deref()).map(|path| path.metadata().ok());
+    files.map(|file| file.and_then(|file| Some((file.modified().ok()?, file.len())))).collect()
 }
 
 /// Returns the settings that have changed but need a restart. Those keep their values in `current`.
