@@ -1,6 +1,7 @@
 // Real brokers on free ports, and the clients that put them into interesting states.
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import net from "node:net";
@@ -14,6 +15,9 @@ export const PASSWORD = "a test password";
 export const DEADLINE_MS = 120_000;
 export const run = promisify(execFile);
 
+const scratches = [];
+process.on("exit", () => scratches.forEach((dir) => rmSync(dir, { recursive: true, force: true, maxRetries: 5 })));
+
 /** Polls until `condition` returns a truthy value, and returns that. */
 export async function until(what, condition) {
   for (const deadline = Date.now() + DEADLINE_MS; Date.now() < deadline; await sleep(100)) {
@@ -23,12 +27,30 @@ export async function until(what, condition) {
   assert.fail(`timed out waiting for ${what}`);
 }
 
+/** Returns a directory that is removed after all tests. */
+export function scratch() {
+  scratches.push(mkdtempSync(join(tmpdir(), "packhorse-console")));
+  return scratches.at(-1);
+}
+
+/** Returns a loopback address that nothing else uses, for a server that cannot pick a free port. */
+export const privateHost = () => `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`;
+
+/** Makes a self-signed certificate for IP addresses, and returns the paths of its files. */
+export async function certificate(...hosts) {
+  const dir = scratch();
+  const [cert, key] = [join(dir, "cert.pem"), join(dir, "key.pem")];
+  const names = `subjectAltName=${hosts.map((host) => `IP:${host}`)}`;
+  await run("openssl", ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", names, "-out", cert, "-keyout", key]);
+  return { cert, key };
+}
+
 /** Runs a program in a temporary directory until the test ends. Waits for its output to match `ready`. */
-export async function serve(t, program, args, ready) {
+export async function serve(t, program, args, ready, options = {}) {
   const dir = mkdtempSync(join(tmpdir(), "packhorse-console"));
-  const child = spawn(program, args, { cwd: dir, env: { PATH: process.env.PATH } });
+  const child = spawn(program, args, { cwd: dir, env: { PATH: `${process.env.PATH}:/usr/sbin` }, ...options });
   const closed = once(child, "close");
-  const server = { dir, log: "", kill: () => child.kill("SIGKILL") && closed };
+  const server = { dir, log: "", kill: () => child.kill(options.killSignal ?? "SIGKILL") && closed };
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (server.log += text));
   t.after(async () => {
     await server.kill();
@@ -43,13 +65,23 @@ export async function serve(t, program, args, ready) {
 
 export class Broker {
   /** Starts a broker, with the user `admin` unless `open` is set. */
-  static async start(t, { name = "shop", open = false, settings = [] } = {}) {
+  static async start(t, { name = "shop", open = false, settings = [], flags = [] } = {}) {
     const all = [`broker.name=${name}`, "auth.failure_delay_ms=0", "data.segment_bytes=4MiB", ...settings];
     if (!open) all.push(`auth.admin_password=${PASSWORD}`);
-    const args = ["serve", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--shards=2", ...all.map((one) => `--set=${one}`)];
-    const server = await serve(t, process.env.PACKHORSE_BIN, args, /ready amqp=(\S+) http=(\S+) /);
+    const args = ["serve", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--shards=2", ...flags, ...all.map((one) => `--set=${one}`)];
+    const server = await serve(t, process.env.PACKHORSE_BIN, args, /ready amqp=(\S+) http=(\S+) .*\n/);
     const [, amqp, http] = server.ready;
     return Object.assign(new Broker(), { t, server, amqp, http, url: `http://${http}`, port: Number(amqp.split(":")[1]) });
+  }
+
+  /** Returns the host and port of a listener in the ready line. */
+  listener(scheme) {
+    const [, host, port] = new RegExp(` ${scheme}=(\\S+):(\\d+)`).exec(this.server.ready[0]);
+    return { host, port: Number(port) };
+  }
+
+  logs(text) {
+    return until(`the log to say ${text}`, () => this.server.log.includes(text));
   }
 
   async api(method, path, body) {

@@ -50,6 +50,7 @@ pub(crate) const STEPS: &[Step] = &[
     Step { name: "interop", what: "foreign clients against the broker", quick: false, run: harnesses::interop },
     Step { name: "openwire", what: "the ActiveMQ client against the broker", quick: false, run: harnesses::openwire },
     Step { name: "console", what: "the web console in Chromium, and its lints", quick: false, run: console::browser },
+    Step { name: "access", what: "OIDC, LDAP, one port and HAProxy", quick: false, run: console::access },
 ];
 
 /// Steps that run only when named, as `cargo xtask campaign` does.

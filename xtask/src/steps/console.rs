@@ -1,4 +1,4 @@
-//! The steps in `testing/console`: the web console in Chromium, and the tools that watch a broker.
+//! The steps in `testing/console`: the web console in Chromium, and the tools that surround a broker.
 
 use super::{Context, Outcome};
 use crate::command;
@@ -22,6 +22,17 @@ pub(super) fn browser(context: &mut Context) -> Result<Outcome, String> {
         node.env("CONSOLE_SCREENSHOTS", screenshots);
     }
     test(context, node.env("CHROMIUM", chromium), "console")
+}
+
+pub(super) fn access(context: &mut Context) -> Result<Outcome, String> {
+    let has_servers = ["slapd", "haproxy"].iter().all(|name| PathBuf::from("/usr/sbin").join(name).exists());
+    let Some(chromium) = find_chromium().filter(|_| has_servers && command::is_installed("npm")) else {
+        return context.missing("slapd, HAProxy, Chromium or npm", "apt-get install slapd haproxy chromium npm");
+    };
+    install_packages(context)?;
+    super::joined(
+        ["logins", "listeners"].map(|name| test(context, Command::new("node").env("CHROMIUM", &chromium), name)).into(),
+    )
 }
 
 pub(super) fn monitoring(context: &mut Context) -> Result<Outcome, String> {
