@@ -51,6 +51,7 @@ pub(crate) const STEPS: &[Step] = &[
     Step { name: "openwire", what: "the ActiveMQ client against the broker", quick: false, run: harnesses::openwire },
     Step { name: "console", what: "the web console in Chromium, and its lints", quick: false, run: console::browser },
     Step { name: "access", what: "OIDC, LDAP, one port and HAProxy", quick: false, run: console::access },
+    Step { name: "chart", what: "the Helm chart installs and its pods work", quick: false, run: console::chart },
 ];
 
 /// Steps that run only when named, as `cargo xtask campaign` does.

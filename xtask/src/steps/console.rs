@@ -7,6 +7,7 @@ use std::process::Command;
 use std::{env, fs};
 
 const FOLDER: &str = "testing/console";
+const KUBERNETES: [&str; 3] = ["kubernetes-helm=4.2", "kubernetes-server=1.34", "etcd"];
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
 
 pub(super) fn browser(context: &mut Context) -> Result<Outcome, String> {
@@ -33,6 +34,20 @@ pub(super) fn access(context: &mut Context) -> Result<Outcome, String> {
     super::joined(
         ["logins", "listeners"].map(|name| test(context, Command::new("node").env("CHROMIUM", &chromium), name)).into(),
     )
+}
+
+pub(super) fn chart(context: &mut Context) -> Result<Outcome, String> {
+    let has_postgres = PathBuf::from("/usr/lib/postgresql").exists() || command::is_installed("initdb");
+    if !cfg!(target_os = "linux") || !has_postgres || !["micromamba", "npm"].into_iter().all(command::is_installed) {
+        return context.missing("micromamba, npm or PostgreSQL for Linux", "see CONTRIBUTING.md");
+    }
+    install_packages(context)?;
+    let tools = context.metadata.target.join("xtask/kubernetes");
+    if !tools.join("bin/kube-apiserver").exists() {
+        let create = ["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"];
+        run(context, Command::new("micromamba").args(create).arg(&tools).args(KUBERNETES), "chart-install")?;
+    }
+    test(context, Command::new("node").env("KUBERNETES_BIN", tools.join("bin")), "chart")
 }
 
 pub(super) fn monitoring(context: &mut Context) -> Result<Outcome, String> {

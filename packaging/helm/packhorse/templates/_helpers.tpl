@@ -1,0 +1,40 @@
+{{/* A StatefulSet adds a hash to its name in a label, which may have 63 characters. */}}
+{{- define "packhorse.name" -}}
+{{ contains "packhorse" .Release.Name | ternary .Release.Name (print .Release.Name "-packhorse") | trunc 52 | trimSuffix "-" }}
+{{- end }}
+
+{{- define "packhorse.selector" -}}
+app.kubernetes.io/name: packhorse
+app.kubernetes.io/instance: {{ quote .Release.Name }}
+{{- end }}
+
+{{- define "packhorse.labels" -}}
+{{ include "packhorse.selector" . }}
+app.kubernetes.io/version: {{ quote .Chart.AppVersion }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- define "packhorse.replicas" -}}
+{{ kindIs "invalid" .Values.replicas | ternary (get (dict "single" 1 "ha" 2 "cluster" 3) .Values.mode) .Values.replicas }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "packhorse.domain" -}}
+{{ include "packhorse.name" . }}-pods.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The ports for clients, by name. */}}
+{{- define "packhorse.ports" -}}
+{{ if .Values.tls.existingSecret }}{amqps: 5671, auto-tls: 61617, https: 8671}{{ else }}{amqp: 5672, auto: 61616, http: 8672}{{ end }}
+{{- end }}
+
+{{/* Turns a prefix and a map of settings, flat or by section, into arguments. */}}
+{{- define "packhorse.settings" -}}
+{{- range $name, $value := last . }}
+{{- if kindIs "map" $value }}{{ include "packhorse.settings" (list (print $name ".") $value) }}
+{{- else }}
+{{- if kindIs "float64" $value }}{{ $value = toJson $value }}{{ else if kindIs "slice" $value }}{{ $value = join "," $value }}{{ end }}
+- {{ print "--set=" (first $) $name "=" $value | replace "$" "$$" | quote }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,12 @@
+{{- if and .Values.disruptionBudget (gt (include "packhorse.replicas" . | int) 1) }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "packhorse.name" . }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "packhorse.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "packhorse.selector" . | nindent 6 }}
+{{- end }}

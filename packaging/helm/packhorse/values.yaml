@@ -1,0 +1,78 @@
+# single: one broker with a volume. ha: a holder and standbys on PostgreSQL. cluster: several active nodes.
+mode: single
+# The default is 1 for single, 2 for ha and 3 for cluster.
+replicas: null
+
+image:
+  # Build it from the Dockerfile, and push it to your registry.
+  repository: packhorse
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+auth:
+  # A Secret with the keys admin-password and, for a cluster without PostgreSQL, cluster-secret. The default generates one.
+  existingSecret: ""
+  # Accept passwords and tokens without TLS.
+  allowPlaintext: false
+
+tls:
+  # A Secret with tls.crt and tls.key. The Service then has only the ports with TLS.
+  existingSecret: ""
+  # The nodes of a cluster use TLS too. The Secret also needs ca.crt, and the certificate must name the pods.
+  betweenNodes: false
+
+# Either of the first two replaces the volumes.
+postgres:
+  # The name of a CloudNativePG Cluster in this namespace.
+  cloudNativePG: ""
+  # A Secret with the database's URL under urlKey.
+  existingSecret: ""
+  urlKey: uri
+  # A Secret with ca.crt, if the system does not know the issuer of the server's certificate.
+  caSecret: ""
+  # The setting store.replication.
+  replication: auto
+
+persistence:
+  size: 10Gi
+  storageClass: ""
+
+# Settings by name, such as "limits.max_queues: 50000". A change restarts the pods.
+settings: {}
+# The configuration file, for [[address]], [[bridge]] and [[group]] tables. A change is reloaded.
+config: ""
+# Names of further Secrets, each of which is mounted at /run/packhorse/secrets/NAME.
+extraSecrets: []
+
+# "[::]" for an IPv6 cluster.
+listenAddress: 0.0.0.0
+service:
+  type: ClusterIP
+  annotations: {}
+
+serviceMonitor:
+  enabled: false
+  # A Secret whose key "token" has the bearer token of a viewer.
+  tokenSecret: ""
+  interval: 30s
+  labels: {}
+
+# With several pods, lets a node drain evict only one at a time.
+disruptionBudget: true
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# The default prefers a separate machine for each pod.
+affinity: {}

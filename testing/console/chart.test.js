@@ -1,0 +1,115 @@
+// Installs each mode of the Helm chart, and runs the processes that it describes.
+import assert from "node:assert/strict";
+import { chownSync, copyFileSync, existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import test from "node:test";
+import { fileURLToPath } from "node:url";
+import { parse, parseAllDocuments } from "yaml";
+import { certificate, privateHost, run, scratch, serve, until } from "./broker.js";
+import { ApiServer, Pod } from "./kubernetes.js";
+
+const CHART = fileURLToPath(new URL("../../packaging/helm/packhorse", import.meta.url));
+const read = (file) => readFileSync(file, "utf8");
+const MONITOR = { enabled: true, tokenSecret: "metrics", labels: { release: "prometheus" } };
+const RELEASES = {
+  single: {},
+  ha: { mode: "ha", postgres: { existingSecret: "db-app" }, auth: { allowPlaintext: true }, serviceMonitor: MONITOR },
+  "ha-cloudnativepg": { mode: "ha", replicas: 3, postgres: { cloudNativePG: "db" }, tls: { existingSecret: "tls" }, serviceMonitor: MONITOR },
+  cluster: {
+    mode: "cluster",
+    tls: { existingSecret: "tls", betweenNodes: true },
+    settings: { "data.segment_bytes": 4194304, http: { allowed_origins: ["https://a.example", "https://b.example"] } },
+    config: '[[address]]\nmatch = "orders"\nmax_messages = 5\n',
+    extraSecrets: ["tls"],
+  },
+  "cluster-postgres": { mode: "cluster", postgres: { existingSecret: "db-app" } },
+};
+
+async function startPostgres(t) {
+  const [dir, host, debian] = [scratch(), privateHost(), "/usr/lib/postgresql"];
+  const program = (name) => (existsSync(debian) ? join(debian, readdirSync(debian).at(-1), "bin", name) : name);
+  const options = { cwd: dir, killSignal: "SIGQUIT", uid: process.getuid() || 65534 };
+  const { cert, key } = await certificate(host);
+  chownSync(dir, options.uid, -1);
+  await run(program("initdb"), ["-D", dir, "-U", "app", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"], options);
+  for (const [from, to] of [[cert, join(dir, "server.crt")], [key, join(dir, "server.key")]]) {
+    copyFileSync(from, to);
+    chownSync(to, options.uid, -1);
+  }
+  await serve(t, program("postgres"), ["-D", dir, "-h", host, "-p", "25432", "-k", dir, "-l"], /ready to accept connections/, options);
+  return { uri: `postgresql://app@${host}:25432/postgres`, ca: read(cert) };
+}
+
+async function checkRelease(t, api, namespace, values) {
+  const hosts = [privateHost(), privateHost(), privateHost()];
+  const putSecret = (name, stringData) => api.apply({ kind: "Secret", metadata: { namespace, name }, stringData });
+  let authorities = "";
+  const renewCertificate = async () => {
+    const { cert, key } = await certificate(...hosts);
+    await putSecret("tls", { "tls.crt": read(cert), "tls.key": read(key), "ca.crt": (authorities += read(cert)) });
+    return cert;
+  };
+  await api.apply({ kind: "Namespace", metadata: { name: namespace, labels: { "pod-security.kubernetes.io/warn": "restricted" } } });
+  let caFile = await renewCertificate();
+  if (values.postgres) {
+    const { uri, ca } = await startPostgres(t);
+    await putSecret("db-app", { uri: values.postgres.cloudNativePG ? `${uri}?sslmode=verify-full` : uri });
+    await putSecret("db-ca", { "ca.crt": ca });
+  }
+
+  const file = join(scratch(), "values.json");
+  writeFileSync(file, JSON.stringify(values));
+  await api.helm("lint", "--strict", CHART, "-f", file);
+  await api.helm("install", "shop", CHART, "-n", namespace, "-f", file);
+  const auth = await api.files("Secret", namespace, "shop-packhorse");
+  await api.helm("upgrade", "shop", CHART, "-n", namespace, "-f", file);
+  assert.deepEqual(await api.files("Secret", namespace, "shop-packhorse"), auth);
+  const objects = parseAllDocuments(await api.helm("get", "manifest", "shop", "-n", namespace)).map((document) => document.toJS());
+  for (const object of objects) await api.apply(object, "&dryRun=All");
+
+  const set = objects.find(({ kind }) => kind === "StatefulSet");
+  const pods = hosts.slice(0, set.spec.replicas).map((_, index) => new Pod(api, set, hosts, index));
+  assert.equal(objects.some(({ kind }) => kind === "PodDisruptionBudget"), pods.length > 1);
+  await Promise.all(pods.map((pod) => pod.start(t)));
+  const serving = (candidates) =>
+    until("a pod that serves", async () => {
+      for (const pod of candidates) if (await pod.passes({ port: "http", path: "/readyz" })) return pod;
+    });
+  const cli = async (pod, ...args) => {
+    const amqp = values.tls ? `amqps://${pod.address("auto-tls")}` : pod.address("auto");
+    const env = { PACKHORSE_AMQP: amqp, PACKHORSE_CA_FILE: caFile, PACKHORSE_USER: "admin", PACKHORSE_PASSWORD: auth["admin-password"] };
+    return (await run(process.env.PACKHORSE_BIN, args, { env })).stdout;
+  };
+  const first = await serving(pods);
+  await cli(first, "send", "orders", "two saddles");
+  const { query } = parse(read(join(CHART, "../keda.yaml"))).spec.triggers[0].metadata;
+  const metrics = await fetch(`http://${first.address("http")}/metrics`, { headers: { authorization: `Basic ${btoa(`admin:${auth["admin-password"]}`)}` } });
+  assert.match(await metrics.text(), new RegExp(`^${/\((.*)\}/.exec(query)[1]}.* 1$`, "m"));
+
+  caFile = await renewCertificate();
+  await putSecret("shop-packhorse", { "cluster-secret": "a secret that was rotated" });
+  for (const pod of pods) await pod.mount();
+  await until("the reloads", () => pods.every((pod) => pod.server.log.includes("a file has changed: configuration reloaded")));
+  await first.server.kill();
+  if (values.mode !== "ha") await first.start(t);
+  const second = await serving(pods.length > 1 ? pods.filter((pod) => pod !== first) : pods);
+  await until("the new certificate", () => cli(second, "send", "other", "text").catch(() => false));
+  assert.equal(await cli(second, "receive", "orders", "--count=1", "--timeout=2m"), "two saddles\n");
+  for (const pod of pods) assert.deepEqual(readdirSync(pod.server.dir), [], "nothing is written outside the volume");
+}
+
+test("the Helm chart", async (t) => {
+  const api = await ApiServer.start(t);
+  const schema = { openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true } };
+  const names = { kind: "ServiceMonitor", plural: "servicemonitors" };
+  await api.apply({
+    apiVersion: "apiextensions.k8s.io/v1",
+    kind: "CustomResourceDefinition",
+    metadata: { name: "servicemonitors.monitoring.coreos.com" },
+    spec: { group: "monitoring.coreos.com", scope: "Namespaced", names, versions: [{ name: "v1", served: true, storage: true, schema }] },
+  });
+  for (const [name, values] of Object.entries(RELEASES)) await t.test(name, (t) => checkRelease(t, api, name, values));
+  for (const [value, error] of [["mode=ha", /needs postgres/], ["replicas=2", /got 2/], ["tls.enabled=true", /enabled/], ["mode=HA", /single/]]) {
+    await assert.rejects(api.helm("template", CHART, "--set", value), ({ stderr }) => error.test(stderr));
+  }
+});
