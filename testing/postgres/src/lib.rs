@@ -2,10 +2,12 @@
 //!
 //! Each has the database `packhorse`, owned by the role `packhorse`, which is no superuser and needs a password.
 
+mod patroni;
 mod pgbouncer;
 mod proxy;
 mod sandbox;
 
+pub use patroni::Patroni;
 pub use pgbouncer::PgBouncer;
 pub use proxy::{BLOCK, Proxy, Withheld};
 pub use sandbox::{ReservedPort, find, libfaketime};

@@ -6,6 +6,8 @@ mod migrate;
 mod nodes;
 mod operator;
 mod outbox;
+#[cfg(target_os = "linux")]
+mod patroni;
 mod replica;
 mod server;
 mod standby;
