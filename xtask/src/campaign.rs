@@ -51,6 +51,7 @@ const PARTS: &[Part] = &[
     ("bridges", "crash --nodes 2 --bridges --kills 200", true),
     ("postgres", "test postgres", false),
     ("postgres", "crash --store postgres", true),
+    ("postgres", "crash --patroni 100", true),
     ("migration", "bench bridge foreign --profile release", false),
     ("snapshot", "bench postgres snapshot --snapshot-seconds 600", false),
     ("scenarios", "test scenarios", false),

@@ -28,6 +28,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
   --store postgres  the same, with N from --kills [default: 50]
+  --patroni N    kill the holder N times and the primary of a Patroni cluster N/5 times, under XA and topics
   --planted      check that the harness detects each planted fault
   --seed S       seed of the first run [default: from the clock]
   --profile P    cargo profile [default: campaign]
@@ -99,6 +100,7 @@ impl Wanted {
                 if on_postgres { "PostgreSQL cluster behind a balancer" } else { "cluster behind a balancer" },
             ),
             ("upgrade", "rolling upgrade"),
+            ("patroni", "take-overs with Patroni"),
             ("postgres", "PostgreSQL take-over"),
             (KILLS, "kills"),
             (POWER, "power cuts"),

@@ -63,8 +63,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         sim.arg("--dir").arg(target.join(selection.map_or(FOLDER, |(_, folder)| folder)));
     }
     sim.args(&rest).current_dir(&root);
+    let kind =
+        if rest.iter().any(|word| word == "--cluster") { "simulated cluster behind a balancer" } else { "simulation" };
     match many && record {
-        true => durability::watch("simulation", &target.join("xtask").join("sim-report.json"), &mut sim),
+        true => durability::watch(kind, &target.join("xtask").join("sim-report.json"), &mut sim),
         false => command::watch(&mut sim),
     }
 }

@@ -48,6 +48,8 @@ enum Verb {
     Upgrade(Upgrade),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
     Postgres(Postgres),
+    /// Kills the holder of a node --count times, while Patroni fails over after every fifth
+    Patroni(Branches),
     /// Runs a worker process for `transform`
     Worker(WorkerOptions),
     /// Checks that the harness detects the faults of a broker built with the feature `planted`
@@ -169,6 +171,7 @@ fn main() -> ExitCode {
         Verb::Postgres(Postgres { run, lease_ms }) => branches(&run, "postgres", |dir, faults, seed| {
             postgres::run(dir, postgres::Plan { faults, lease_ms, seed })
         }),
+        Verb::Patroni(run) => branches(&run, "patroni", balanced::patroni),
         Verb::Worker(options) => transform::work(&options).map(|()| true),
         Verb::Kills(options) => kills(&options, &mut KillNine, "--kills").map(|verdict| verdict.is_clean()),
         Verb::Power(options) => power(&options),

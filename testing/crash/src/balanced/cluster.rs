@@ -64,7 +64,7 @@ impl Cluster {
         self.record(index, BrokerChange::Kill);
     }
 
-    fn record(&self, index: usize, change: BrokerChange) {
+    pub(super) fn record(&self, index: usize, change: BrokerChange) {
         self.clients.with(move |clients| clients.record(&Event::Node { broker: &host_name(index), change }));
     }
 

@@ -3,7 +3,9 @@
 mod campaign;
 mod clients;
 mod cluster;
+mod patroni;
 mod upgrade;
 
 pub use campaign::{Plan, run};
+pub use patroni::patroni;
 pub use upgrade::upgrade;
