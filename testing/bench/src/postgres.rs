@@ -2,6 +2,7 @@
 //!
 //! Every measurement gets a fresh server with the same settings.
 
+mod clients;
 mod raw;
 mod replicated;
 mod snapshot;
@@ -47,6 +48,9 @@ pub(crate) struct Options {
     /// The binary of the broker and the load generator
     #[arg(long, env = "PACKHORSE_BIN")]
     broker: PathBuf,
+    /// Another `packhorse` binary, whose take-over after SIGKILL is compared
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -63,7 +67,7 @@ pub(crate) struct Options {
     #[arg(long)]
     no_rabbitmq: bool,
     /// Queue depths at which to take over
-    #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1_000_000])]
     messages: Vec<u64>,
     /// Seconds of traffic under a snapshot before throughput is measured; from 330 on, the alarm is checked too
     #[arg(long, default_value_t = 60.0)]
