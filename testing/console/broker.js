@@ -50,7 +50,7 @@ export async function serve(t, program, args, ready, options = {}) {
   const dir = mkdtempSync(join(tmpdir(), "packhorse-console"));
   const child = spawn(program, args, { cwd: dir, env: { PATH: `${process.env.PATH}:/usr/sbin` }, ...options });
   const closed = once(child, "close");
-  const server = { dir, log: "", kill: () => child.kill(options.killSignal ?? "SIGKILL") && closed };
+  const server = { dir, child, log: "", kill: () => child.kill(options.killSignal ?? "SIGKILL") && closed };
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (server.log += text));
   t.after(async () => {
     await server.kill();

@@ -34,8 +34,9 @@ test("the automatic listener can take the AMQP port", async (t) => {
   assert.deepEqual((await logInEverywhere(address, "guest", "guest")).map(Boolean), [true, true, true]);
 });
 
-test("clients behind HAProxy have their own addresses", async (t) => {
+test("clients behind HAProxy have their own addresses, and leave a paused broker", async (t) => {
   const broker = await Broker.start(t, { flags, settings: ["proxy.trusted=127.0.0.0/30"] });
+  const sockets = [];
   for (const [scheme, option] of [["auto", "send-proxy-v2"], ["auto_tls", "send-proxy-v2"], ["auto", "send-proxy"], ["amqp", "send-proxy"]]) {
     const address = { host: privateHost(), port: 21616, localAddress: privateHost(), ...(scheme === "auto_tls" && trust) };
     const config = /```haproxy\n([^`]*)/.exec(GUIDE)[1]
@@ -49,8 +50,11 @@ test("clients behind HAProxy have their own addresses", async (t) => {
     for (const logIn of scheme === "amqp" ? [PROTOCOLS.amqp] : Object.values(PROTOCOLS)) {
       const socket = await until(`${logIn.name} on ${scheme}`, () => logIn(address, "admin", PASSWORD));
       assert.ok(JSON.stringify(await broker.api("GET", "/connections")).includes(`"${address.localAddress}:${socket.localPort}"`));
+      sockets.push(socket);
     }
   }
+  broker.server.child.kill("SIGSTOP");
+  await until("HAProxy to close the connections", () => sockets.every((socket) => socket.destroyed));
 });
 
 test("a header counts only from a trusted address, and makes no client local", async (t) => {
