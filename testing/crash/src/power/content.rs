@@ -90,7 +90,12 @@ impl Content {
         let size = self.live.len();
         if to != size {
             let old = self.read(to, size).to_vec();
-            self.live.resize(to, 0);
+            // Zeroed memory comes untouched from the system. Filling a new segment would hold up every other request.
+            if size == 0 {
+                self.live = vec![0; to]
+            } else {
+                self.live.resize(to, 0)
+            }
             self.changed(Kind::Resize { to }, size, old);
         }
     }
