@@ -25,12 +25,13 @@ fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
     site.lose(leader);
     assert_eq!(at_holder(&site, 0, "receive first --count 1"), "saddle");
     site.boot(RECOVERY);
-    at_holder(&site, 0, "status | grep 'redundancy.replicas  *2'");
+    site.until(RECOVERY, "patronictl --config-file patroni.yml list | grep 'Standby Leader'");
     at_holder(&site, 0, "send second bridle");
     site.until(
         RECOVERY,
         r#"psql -At "$(store)" -c "SELECT 1 FROM packhorse.ref WHERE bytes LIKE '%bridle%'" | grep 1"#,
     );
+    site.run(RECOVERY, "Watch the recovery site");
 
     (0..3).for_each(|machine| site.lose(machine));
     site.run(RECOVERY, "Promote the recovery site");
