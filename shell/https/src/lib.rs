@@ -66,3 +66,33 @@ impl Transport for Https {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_tls::rustls::ServerConnection;
+    use packhorse_tls::{ClientOptions, ServerOptions, server_name};
+    use std::io::BufRead;
+
+    #[test]
+    fn only_a_server_with_the_expected_name_is_believed() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = packhorse_certs::Authority::new(&dir);
+        let (issued, mut server, mut client) =
+            (authority.server(&["right.test"]), ServerOptions::default(), ClientOptions::default());
+        (server.cert_file, server.key_file, client.ca_file) = (issued.cert, Some(issued.key), Some(authority.cert));
+        for (name, status) in [("right.test", Some(204)), ("wrong.test", None)] {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let url = format!("https://{}/", listener.local_addr().unwrap());
+            let tls = ServerConnection::new(server.load().unwrap().config).unwrap();
+            std::thread::spawn(move || {
+                let mut stream = StreamOwned::new(tls, listener.accept()?.0);
+                io::BufReader::new(&mut stream).lines().map_while(Result::ok).find(String::is_empty);
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+            });
+            let config = ureq::Agent::config_builder().proxy(None).build();
+            let response = agent(config, client.load().unwrap(), server_name(name).unwrap()).get(url).call();
+            assert_eq!(response.ok().map(|response| response.status().as_u16()), status);
+        }
+    }
+}
