@@ -23,6 +23,9 @@ pub struct Fence {
     wait_seen: Option<Instant>,
     /// The state of the replicas right after the last block, if it was read in the same round trip.
     replicas: Option<Row>,
+    /// The connection has an open transaction, which the next statement completes.
+    has_adopted: bool,
+    failures: u64,
 }
 
 impl Fence {
@@ -33,6 +36,8 @@ impl Fence {
             connection: Connection::new(lease.database(), "writer"),
             wait_seen: None,
             replicas: None,
+            has_adopted: false,
+            failures: 0,
         }
     }
 
@@ -59,7 +64,29 @@ impl Fence {
         self.commit_once(send, on_full).await
     }
 
-    async fn commit_once(
+    /// Returns whether a second transaction can be open beside a block. Behind a pooler it could take the block's connection.
+    pub(crate) fn allows_overlap(&self) -> bool {
+        self.connection.process_tag().is_some()
+    }
+
+    /// Returns how many attempts have failed so far.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures
+    }
+
+    /// Makes the first attempt at the next block in the open transaction of `connection`. Returns the previous connection.
+    pub(crate) fn adopt(&mut self, connection: Connection) -> Connection {
+        assert!(!self.lease.has_open_block(), "an empty block would commit the transaction");
+        self.has_adopted = true;
+        std::mem::replace(&mut self.connection, connection)
+    }
+
+    pub(crate) fn has_adopted(&self) -> bool {
+        self.has_adopted
+    }
+
+    /// Like [`Fence::commit`]. Each attempt calls `send` with the tip.
+    pub(crate) async fn commit_once(
         &mut self,
         send: impl AsyncFn(&mut Fence, i64) -> Result<(), Error>,
         mut on_full: impl FnMut(bool),
@@ -84,6 +111,7 @@ impl Fence {
             let result = self.attempt(&send, &mut tip).await;
             self.lease.set_writing(false);
             let Err(error) = result else { break };
+            self.failures += 1;
             if error.kind == ErrorKind::Full && !std::mem::replace(&mut is_full, true) {
                 on_full(true);
             }
@@ -150,7 +178,9 @@ impl Fence {
         result
     }
 
-    async fn send(&mut self, tip: i64, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
+    pub(crate) async fn send(&mut self, tip: i64, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
+        // Any error closes the connection, and so ends the transaction.
+        let must_commit = std::mem::take(&mut self.has_adopted);
         let (node, holder) = (self.lease.node(), self.lease.holder());
         let fence: [Param<'_>; 3] = [(&node, Type::INT4), (&holder, Type::UUID), (&tip, Type::INT8)];
         let block: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
@@ -160,7 +190,7 @@ impl Fence {
             self.connection.prepare(sql, params).await?;
         }
         self.replicas = self.connection.query_ahead(sql, &params, check).await?.1;
-        Ok(())
+        if must_commit { self.connection.commit().await } else { Ok(()) }
     }
 
     /// Returns the block to continue from after a failed attempt on top of `tip`.

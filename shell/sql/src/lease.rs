@@ -126,7 +126,7 @@ impl Lease {
         self.0.confirmed.load(SeqCst)
     }
 
-    /// Returns whether clients may be served, because no standby can have claimed the node yet.
+    /// Returns whether clients may be served, because the last renewal has not run out.
     pub fn is_valid(&self) -> bool {
         now_ms() < self.0.valid_until.load(SeqCst) && self.0.failure.get().is_none() && !self.0.is_crashing.load(SeqCst)
     }

@@ -9,6 +9,7 @@ mod loader;
 mod maintenance;
 mod message;
 mod outbox;
+mod overlap;
 mod pages;
 mod ranges;
 mod reader;

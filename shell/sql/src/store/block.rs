@@ -5,7 +5,7 @@
 
 mod steps;
 
-pub(super) use steps::STEP_ROWS;
+pub(super) use steps::{INSERT_REFS, STEP_ROWS, with_insert_params};
 
 use super::outbox::Settlement;
 use super::pages::PageChanges;
@@ -121,7 +121,7 @@ pub(super) enum Location {
 }
 
 /// A new row of `ref`.
-struct Insert {
+pub(super) struct Insert {
     round: i32,
     queue: i64,
     sequence: i64,
@@ -259,18 +259,27 @@ impl Block {
         self.pieces.push(Piece { body, start: Some(start as i64), bytes: Some(bytes) });
     }
 
-    /// Returns when the block is durable.
+    /// Returns when the block is durable. The first `inserted` rows are in a transaction that the fence has adopted.
     pub(super) async fn commit(
         self,
         fence: &mut Fence,
         broker_ms: u64,
+        inserted: usize,
         on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
         if self.needs_steps() {
             let steps = async |transaction: &mut Transaction<'_>| self.apply_in_steps(transaction, broker_ms).await;
             return fence.commit_in_steps(steps, on_full).await;
         }
-        let Block { rounds, inserts, deletes, pieces, more, .. } = &self;
+        let send = async |fence: &mut Fence, tip| {
+            let inserts = &self.inserts[if fence.has_adopted() { inserted } else { 0 }..];
+            self.send(fence, tip, broker_ms, inserts).await
+        };
+        fence.commit_once(send, on_full).await
+    }
+
+    async fn send(&self, fence: &mut Fence, tip: i64, broker_ms: u64, inserts: &[Insert]) -> Result<(), Error> {
+        let Block { rounds, deletes, pieces, more, .. } = self;
         let with_pages =
             more.pages.as_ref().map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
         let more = json(more);
@@ -297,7 +306,7 @@ impl Block {
             (&column(pieces, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
             (&column(pieces, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
         ];
-        fence.commit(with_pages.as_deref().unwrap_or(APPLY), &params, on_full).await
+        fence.send(tip, with_pages.as_deref().unwrap_or(APPLY), &params).await
     }
 }
 

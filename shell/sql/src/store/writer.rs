@@ -3,6 +3,7 @@
 use super::Tasks;
 use super::ledger::{Ledger, Start};
 use super::outbox::{InFlight, Update};
+use super::overlap::{Overlap, TIME_LIMIT};
 use super::reader::Reader;
 use super::recovered::Recovery;
 use super::shared::Completion;
@@ -49,7 +50,11 @@ pub(super) enum Write {
 
 pub(super) struct Writer<'a> {
     tasks: &'a Tasks,
-    fence: Fence,
+    /// Taken while a block is in flight.
+    fence: Option<Fence>,
+    overlap: Overlap,
+    /// A write that arrived during a commit and has to wait for its end.
+    deferred: Option<Write>,
     ledger: Ledger,
     uploads: Uploads,
     outbox: InFlight,
@@ -87,7 +92,9 @@ impl<'a> Writer<'a> {
         let origin = options.origin.map_or(now, Instant::from_std);
         let mut writer = Writer {
             tasks,
-            fence: Fence::new(lease),
+            fence: Some(Fence::new(lease)),
+            overlap: Overlap::default(),
+            deferred: None,
             ledger: Ledger::recover(reader, &start, out).await?,
             uploads: Uploads::default(),
             outbox: InFlight::default(),
@@ -99,7 +106,7 @@ impl<'a> Writer<'a> {
             origin,
             status: StoreStatus::default(),
         };
-        writer.commit().await?;
+        writer.commit(None).await?;
         Ok(writer)
     }
 
@@ -108,20 +115,28 @@ impl<'a> Writer<'a> {
             while let Some(write) = self.next_write(&mut writes).await {
                 self.add(write);
             }
-            self.commit().await?;
+            self.commit(Some(&mut writes)).await?;
         }
     }
 
     /// Returns `None` when the block should be sent.
     async fn next_write(&mut self, writes: &mut UnboundedReceiver<Write>) -> Option<Write> {
-        if self.completion.bytes >= BLOCK_BYTES || self.ledger.block.is_full() {
-            return None;
+        if self.deferred.is_some() || self.is_block_full() {
+            return self.deferred.take();
         }
         match self.due {
             None => writes.recv().await,
             Some(due) if due <= Instant::now() => writes.try_recv().ok(),
             Some(due) => timeout_at(due, writes.recv()).await.ok()?,
         }
+    }
+
+    fn is_block_full(&self) -> bool {
+        self.completion.bytes >= BLOCK_BYTES || self.ledger.block.is_full()
+    }
+
+    fn broker_ms(&self) -> u64 {
+        self.clock.broker_ms(self.origin.elapsed().as_micros() as u64)
     }
 
     fn send_within(&mut self, delay: Duration) {
@@ -169,23 +184,72 @@ impl<'a> Writer<'a> {
         self.ledger.add_batch(ops, pieces);
     }
 
-    async fn commit(&mut self) -> Result<(), Error> {
+    /// Builds and begins the next block until `committed` completes.
+    async fn work_ahead(
+        &mut self,
+        writes: &mut UnboundedReceiver<Write>,
+        mut committed: oneshot::Receiver<()>,
+    ) -> Result<(), Error> {
+        loop {
+            let write = tokio::select! {
+                biased;
+                _ = &mut committed => return Ok(()),
+                Some(write) = writes.recv(), if self.deferred.is_none() && !self.is_block_full() => write,
+            };
+            // Other writes rely on all earlier blocks being durable.
+            if matches!(&write, Write::Batch(next) if next.batch.ops().iter().all(|op| op.taken_outbox_row().is_none()))
+            {
+                self.add(write);
+            } else {
+                self.deferred = Some(write);
+            }
+            if writes.is_empty() || self.is_block_full() {
+                let broker_ms = self.broker_ms();
+                self.overlap.insert(&self.tasks.lease, &self.ledger.block, broker_ms).await?;
+            }
+        }
+    }
+
+    async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
+        let mut fence = self.fence.take().expect("one block is in flight");
         let chunk_bytes = self.uploads.write(&mut self.ledger.block, &mut self.completion);
-        let (sent, time) = (Instant::now(), self.clock.broker_ms(self.origin.elapsed().as_micros() as u64));
-        self.ledger.take_block().commit(&mut self.fence, time, |full| shared.broadcast(&Event::Space { full })).await?;
-
-        let (status, elapsed_us) = (&mut self.status, sent.elapsed().as_micros() as u64);
-        status.durable_block = lease.confirmed() as u64;
-        status.flushes += 1;
-        status.flush_us_total += elapsed_us;
-        status.flush_us_max = status.flush_us_max.max(elapsed_us);
-        status.written_bytes += self.completion.bytes + chunk_bytes;
-        shared.set_status(*status);
-        shared.complete(std::mem::take(&mut self.completion));
-        self.outbox.on_durable();
-
+        let (block, completion) = (self.ledger.take_block(), std::mem::take(&mut self.completion));
+        let (sent, mut time, mut inserted) = (Instant::now(), self.broker_ms(), 0);
+        if let Some(begun) = self.overlap.take().filter(|_| !block.needs_steps()) {
+            self.overlap.set_spare(fence.adopt(begun.connection));
+            (time, inserted) = (begun.broker_ms, begun.rows);
+        }
         self.due = self.uploads.has_waiting().then_some(sent);
+        let (writes, failures) = (writes.filter(|_| fence.allows_overlap()), fence.failures());
+        let (mut status, (in_flight, committed)) = (self.status, oneshot::channel());
+        let commit = async {
+            block.commit(&mut fence, time, inserted, |full| shared.broadcast(&Event::Space { full })).await?;
+            let elapsed_us = sent.elapsed().as_micros() as u64;
+            status.durable_block = lease.confirmed() as u64;
+            status.flushes += 1;
+            status.flush_us_total += elapsed_us;
+            status.flush_us_max = status.flush_us_max.max(elapsed_us);
+            status.written_bytes += completion.bytes + chunk_bytes;
+            shared.set_status(status);
+            shared.complete(completion);
+            drop(in_flight);
+            Ok::<(), Error>(())
+        };
+        let ahead = async {
+            if let Some(writes) = writes
+                && !matches!(timeout_at(sent + TIME_LIMIT, self.work_ahead(writes, committed)).await, Ok(Ok(())))
+            {
+                self.overlap.abandon();
+            }
+            Ok(())
+        };
+        tokio::try_join!(biased; commit, ahead)?;
+        if fence.failures() > failures {
+            self.overlap.abandon();
+        }
+        (self.fence, self.status) = (Some(fence), StoreStatus { content_bytes: self.status.content_bytes, ..status });
+        self.outbox.on_durable();
         // A successor continues from the last block's time. One more block corrects it, but never a chain of them.
         let is_slow = sent.elapsed() >= SLOW_BLOCK;
         if !std::mem::replace(&mut self.was_slow, is_slow) && is_slow {

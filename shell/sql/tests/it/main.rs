@@ -5,6 +5,7 @@ mod contract;
 mod fence;
 mod fixture;
 mod node;
+mod overlap;
 mod pages;
 mod sample;
 mod tables;

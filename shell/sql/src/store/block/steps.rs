@@ -1,6 +1,6 @@
 //! Applies a large block as many statements of bounded size in one transaction, in the order of `packhorse.apply`.
 
-use super::{Block, Change, Span, SpanChange, column, json};
+use super::{Block, Change, Insert, Span, SpanChange, column, json};
 use crate::codec::checksum;
 use crate::fence::Transaction;
 use crate::{Error, Param};
@@ -23,7 +23,7 @@ const INSERT_PIECES: &str = "
     INSERT INTO packhorse.chunk (node, body, start, crc, bytes) SELECT $1, * FROM piece WHERE start IS NOT NULL";
 const INSERT_WORK: &str =
     "INSERT INTO packhorse.work SELECT * FROM jsonb_populate_recordset(NULL::packhorse.work, $2::jsonb)";
-const INSERT_REFS: &str = "
+pub(in crate::store) const INSERT_REFS: &str = "
     INSERT INTO packhorse.ref (node, queue, sequence, head, level, volatile, length, body, crc, bytes)
     SELECT $1, unnest($2), unnest($3), unnest($4), unnest($5), unnest($6), unnest($7), unnest($8), unnest($9), unnest($10)";
 const DELETE_REFS: &str = "
@@ -70,9 +70,31 @@ fn range_groups(ranges: &[(u64, u64)]) -> Vec<Vec<(u64, u64)>> {
     groups(&short, |(first, last)| last - first + 1).map(<[_]>::to_vec).collect()
 }
 
+/// Calls `send` with the parameters of [`INSERT_REFS`], from `$2` on.
+pub(in crate::store) async fn with_insert_params<T>(rows: &[&Insert], send: impl AsyncFnOnce(&[Param<'_>]) -> T) -> T {
+    let params: [Param<'_>; _] = [
+        (&column(rows, |row| row.queue), Type::INT8_ARRAY),
+        (&column(rows, |row| row.sequence), Type::INT8_ARRAY),
+        (&column(rows, |row| row.head.as_slice()), Type::BYTEA_ARRAY),
+        (&column(rows, |row| row.level), Type::INT2_ARRAY),
+        (&column(rows, |row| row.volatile), Type::BOOL_ARRAY),
+        (&column(rows, |row| row.length), Type::INT8_ARRAY),
+        (&column(rows, |row| row.body), Type::INT8_ARRAY),
+        (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+        (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
+    ];
+    send(&params).await
+}
+
 impl Block {
+    /// Returns the inserts from position `from` on that follow no other change, if the block fits into one statement.
+    pub(in crate::store) fn independent_inserts(&self, from: usize) -> Vec<&Insert> {
+        let rows = if self.needs_steps() { &[] } else { &self.inserts[from..] };
+        rows.iter().take_while(|row| row.round == 0).collect()
+    }
+
     /// Returns whether the block is too much work for one statement.
-    pub(super) fn needs_steps(&self) -> bool {
+    pub(in crate::store) fn needs_steps(&self) -> bool {
         let more = &self.more;
         let contents = self.inserts.iter().map(|row| &row.bytes).chain(self.pieces.iter().map(|row| &row.bytes));
         let content: usize = contents.flatten().map(Bytes::len).sum();
@@ -134,18 +156,7 @@ impl Steps<'_, '_> {
     async fn insert_refs(&mut self, round: i32) -> Result<(), Error> {
         let of_round = Vec::from_iter(self.block.inserts.iter().filter(|row| row.round == round));
         for rows in groups(&of_round, |row| weight(&row.bytes)) {
-            let params: [Param<'_>; _] = [
-                (&column(rows, |row| row.queue), Type::INT8_ARRAY),
-                (&column(rows, |row| row.sequence), Type::INT8_ARRAY),
-                (&column(rows, |row| row.head.as_slice()), Type::BYTEA_ARRAY),
-                (&column(rows, |row| row.level), Type::INT2_ARRAY),
-                (&column(rows, |row| row.volatile), Type::BOOL_ARRAY),
-                (&column(rows, |row| row.length), Type::INT8_ARRAY),
-                (&column(rows, |row| row.body), Type::INT8_ARRAY),
-                (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
-                (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
-            ];
-            self.transaction.query(INSERT_REFS, &params).await?;
+            with_insert_params(rows, async |params| self.transaction.query(INSERT_REFS, params).await).await?;
         }
         Ok(())
     }
