@@ -19,9 +19,9 @@ use std::collections::VecDeque;
 /// Zeros per write while a start waits for its segment.
 const ZERO_STEP: u64 = 1 << 20;
 /// Zeros per write to a spare. A flush of the log waits behind one such write, so it sets the tail latency.
-const FILL_STEP: u64 = 64 << 10;
+const FILL_STEP: u64 = 256 << 10;
 /// The least interval between those writes, which gives 50 MB/s.
-const FILL_PACE_US: u64 = 1_250;
+const FILL_PACE_US: u64 = 5_000;
 /// On a slow disk the interval is this many times what the write took, which leaves most of the disk's time to the log.
 const FILL_DUTY_FACTOR: u64 = 3;
 /// After an allocation has found the disk full, the next one waits this long.
@@ -529,9 +529,9 @@ mod tests {
         let done = run(&mut supply, 0, 10_000_000);
         let written: Vec<u64> =
             done.iter().filter(|(_, op)| matches!(op, DiskOp::Write { .. })).map(|(at, _)| *at).collect();
-        assert_eq!(written.len(), 256);
+        assert_eq!(written.len(), 64);
         assert!(written.windows(2).all(|w| w[0] == w[1] || w[1] - w[0] == FILL_PACE_US), "{written:?}");
-        assert!(*written.last().unwrap() >= 254 * FILL_PACE_US);
+        assert!(*written.last().unwrap() >= 62 * FILL_PACE_US);
         assert_eq!(supply.pool.len(), 2);
         // A spare that is used is replaced, and the segment made from it needs no allocation.
         let (segment, steps) = supply.plan(UNIT, 7, false, None);
