@@ -52,6 +52,11 @@ impl Paging {
         (self.page_entries / 8).max(2)
     }
 
+    /// The smallest page of a short queue, while such queues together hold too many entries.
+    pub(crate) fn first_page_entries(self) -> usize {
+        (self.page_entries / 64).max(2)
+    }
+
     pub(crate) fn cached_pages(self) -> usize {
         self.page_entries / 4
     }

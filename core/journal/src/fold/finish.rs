@@ -30,8 +30,13 @@ impl Fold {
         let lanes = self.recovered_lanes(shards);
         live.restore_next_queue(next_queue);
         (live.lanes, live.values) = (take(&mut self.index.lanes), take(&mut self.index.values));
+        // A listed entry takes several times the memory of an indexed one.
+        let (rules, resident) =
+            (live.pager.rules, self.index.queues().map(|(_, queue)| queue.resident()).sum::<usize>());
+        let max_listed =
+            if resident > rules.resident_entries { rules.min_entries().min(4) } else { rules.min_entries() };
         for id in self.index.queue_ids() {
-            self.finish_queue(id, live, &mut recovered[usize::from(id.owner(shards).0)]);
+            self.finish_queue(id, max_listed, live, &mut recovered[usize::from(id.owner(shards).0)]);
         }
         live.restore_transactions(self.index.transactions);
         recovered.iter_mut().zip(ops).for_each(|(out, ops)| out.extend(ops));
@@ -41,12 +46,12 @@ impl Fold {
     }
 
     /// Moves a queue into the live index, and appends what its shard recovers besides the pages on disk.
-    fn finish_queue(&mut self, id: QueueId, live: &mut Index, out: &mut Vec<Recovered>) {
+    fn finish_queue(&mut self, id: QueueId, max_listed: usize, live: &mut Index, out: &mut Vec<Recovered>) {
         let mut queue = self.index.take_queue(id).expect("it was just listed");
         let (mut notes, origins) =
             queue.contents().map(|c| (take(&mut c.notes), take(&mut c.origins))).unwrap_or_default();
         let (rules, moving) = (live.pager.rules, live.lanes.moving(id));
-        let summarize = self.summarize && queue.resident() > rules.min_entries();
+        let summarize = self.summarize && queue.resident() > max_listed;
         live.restore_queue(id, queue.facts.clone(), origins);
         queue.pages.iter().for_each(|page| live.add_page(id, page.clone()));
         let paged = self.paged.remove(&id).unwrap_or_default();

@@ -109,8 +109,12 @@ impl Pager {
     }
 
     /// How many entries a queue must have in memory to be paged now.
-    fn threshold(&self) -> usize {
+    fn threshold(&self, queue: &QueueIndex) -> usize {
         match self.resident {
+            // Many short queues. Their pages double in size, so that a queue which becomes long has few small ones.
+            resident if resident / 2 > self.rules.resident_entries => {
+                (self.rules.first_page_entries() << queue.pages.iter().take(3).count()).min(self.rules.min_entries())
+            }
             resident if resident > self.rules.resident_entries => self.rules.min_entries(),
             resident if resident > self.rules.resident_entries / 8 => self.rules.page_entries,
             _ => usize::MAX,
@@ -221,9 +225,9 @@ impl Index {
             && let Some(id) = self.pager.candidates.pop_front()
         {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
-            let (resident, threshold) = (queue.resident(), self.pager.threshold());
+            let (resident, threshold) = (queue.resident(), self.pager.threshold(queue));
             if resident < threshold {
-                queue.until_candidate = rules.min_entries();
+                queue.until_candidate = rules.min_entries().min(threshold);
                 continue;
             }
             let mut entries = queue.pageable(rules.page_entries, max_bytes);
