@@ -78,13 +78,24 @@ impl Access {
         self.is_open() || self.policy.loopback_guests
     }
 
-    /// Returns the principal's account, if it has one. Fails if its login is no longer valid.
-    pub fn account<'a>(&'a self, principal: &'a Principal) -> Result<Option<&'a User>, Error> {
+    /// As [`Access::account`], and also for a user of an identity provider.
+    pub fn effective_account<'a>(&'a self, principal: &'a Principal) -> Result<Option<&'a User>, Error> {
+        if let Principal::External(user) = principal {
+            user.account(&self.policy.groups).map(Some)
+        } else {
+            self.account(principal)
+        }
+    }
+
+    /// Returns the principal's stored account, if it has one. Fails if its login is no longer valid, or is a provider's.
+    pub fn account(&self, principal: &Principal) -> Result<Option<&User>, Error> {
         match principal {
             Principal::System => Ok(None),
             Principal::Guest(_) if self.has_guests() => Ok(None),
             Principal::Guest(_) => Err(ErrorKind::Denied.error("the broker now requires a login as a configured user")),
-            Principal::External(user) => user.account(&self.policy.groups).map(Some),
+            Principal::External(_) => {
+                Err(ErrorKind::Denied.error("a user of an identity provider has no stored account"))
+            }
             Principal::User { name, id } => match self.user(name) {
                 Some(user) if user.id == *id => Ok(Some(user)),
                 _ => Err(ErrorKind::Denied.error(format!("user {name:?} was removed"))),
@@ -98,12 +109,12 @@ impl Access {
         if self.is_open() || *principal == Principal::System {
             return Some(Role::Admin);
         }
-        Some(self.account(principal).ok()?.map_or(Role::User, |user| user.role))
+        Some(self.effective_account(principal).ok()?.map_or(Role::User, |user| user.role))
     }
 
     /// Returns the principal's rights on an address. Beside configured users, a guest has the default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
-        match (self.account(principal), self.role(principal)) {
+        match (self.effective_account(principal), self.role(principal)) {
             (Ok(Some(user)), _) => user.rights(address),
             (Ok(None), Some(role)) => User { role, ..User::default() }.rights(address),
             _ => Rights::default(),
@@ -117,7 +128,7 @@ impl Access {
         }
         let (name, right) = (principal.name(), right.name());
         let grant = format!("an administrator can run: packhorse permission grant {}", shell_word(name));
-        let advice = match self.account(principal)? {
+        let advice = match self.effective_account(principal)? {
             None => "log in as a user who has it".into(),
             Some(user) if user.role == Role::Viewer => "the role viewer is read-only".into(),
             Some(_) if matches!(principal, Principal::External(_)) => {
@@ -156,7 +167,7 @@ impl Access {
 
     /// Counts one more resource for the principal. Fails at the user's limit.
     pub fn acquire(&self, principal: &Principal, resource: Resource) -> Result<Permit, Error> {
-        let Some((user, usage)) = self.account(principal)?.zip(self.usage.get(principal.name())) else {
+        let Some((user, usage)) = self.effective_account(principal)?.zip(self.usage.get(principal.name())) else {
             return Ok(Permit(None));
         };
         let (what, limit) = match resource {

@@ -49,7 +49,7 @@ impl Broker<'_> {
         if let Some(closure) = self.cx.closure.filter(|_| *user != Principal::System) {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        Ok(self.cx.access.account(user).map(drop)?)
+        Ok(self.cx.access.effective_account(user).map(drop)?)
     }
 
     /// Authorizes a link until its name is released. A guest's rights end only with its connection.

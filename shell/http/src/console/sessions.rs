@@ -26,7 +26,7 @@ impl Session {
     fn is_valid(&self, access: &Access, now: Instant) -> bool {
         now < self.expires
             && self.principal.expires_ms().is_none_or(|at| crate::node::wall_ms() < at)
-            && matches!(access.account(&self.principal), Ok(Some(user)) if user.password == self.password)
+            && matches!(access.effective_account(&self.principal), Ok(Some(user)) if user.password == self.password)
     }
 }
 

@@ -161,7 +161,7 @@ fn decode(payload: &[u8]) -> Option<(u16, Value)> {
 /// Identifies a user's role and credentials. Until a conflict is resolved, one name can mean different people on two nodes.
 pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<String> {
     let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
-    let user = access.account(principal).ok()??;
+    let user = access.effective_account(principal).ok()??;
     let password = user.password.as_ref().map_or("", |password| &password.argon2id);
     let tokens = String::from_iter(user.tokens.values().map(|token| hex(&token.digest)));
     Some(hex(&Token::digest(&format!("{} {password} {tokens}", user.role))))
