@@ -1,0 +1,300 @@
+//! Frames and packets. Fields that a newer version appends to a packet are skipped.
+
+use crate::wire::{put_sized, records};
+use crate::{Error, Header, Message, Text, Trailing, Wire};
+
+/// The channel of pings and the topology.
+pub const PING_CHANNEL: i64 = 0;
+/// The channel on which sessions are created. Each session then has a channel of its own.
+pub const CONTROL_CHANNEL: i64 = 1;
+/// The correlation id in the response to a packet that has none.
+pub const UNCORRELATED: i64 = -1;
+/// The routing type of a topic.
+pub const MULTICAST: i8 = 0;
+/// The routing type of a queue.
+pub const ANYCAST: i8 = 1;
+
+records! {
+    /// The id of an XA branch.
+    Xid<'a> { format: i32, qualifier: &'a [u8], global: &'a [u8] }
+
+    /// A request for a session. It also logs in.
+    NewSession {
+        name: String, channel: i64, version: i32, user: Option<String>, password: Option<String>, large_from: i32,
+        xa: bool, auto_commit_sends: bool, auto_commit_acks: bool,
+        /// The bytes after which the client wants [`Packet::Confirmed`], or -1.
+        confirmation_window: i32,
+        pre_acknowledge: bool, default_address: Option<String>,
+    }
+
+    /// What defines a queue. On a multicast address, that is a subscription.
+    NewQueue<'a> { address: Text<'a>, name: Text<'a>, filter: Option<Text<'a>>, durable: bool }
+
+    /// The optional settings of a new queue.
+    QueueAttributes<'a> {
+        exclusive: Option<bool>, last_value: Option<bool>, last_value_key: Option<Text<'a>>, non_destructive: Option<bool>,
+        consumers_before_dispatch: Option<i32>, delay_before_dispatch: Option<i64>, group_rebalance: Option<bool>,
+        group_buckets: Option<i32>, auto_delete: Option<bool>, auto_delete_delay: Option<i64>,
+        auto_delete_message_count: Option<i64>, group_first_key: Option<Text<'a>>, ring_size: Option<i64>,
+        enabled: Option<bool>, group_rebalance_pause_dispatch: Option<bool>,
+    }
+
+    /// A request for a consumer or a browser.
+    NewConsumer<'a> { id: i64, queue: Text<'a>, filter: Option<Text<'a>>, browses: bool, responds: bool, priority: i32 }
+
+    /// A description of a queue. A client repeats it after a reconnect, unless the queue is durable.
+    QueueInfo<'a> {
+        exists: bool, durable: bool, temporary: bool, consumers: i32, messages: i64, filter: Option<Text<'a>>,
+        address: Option<Text<'a>>, name: Option<Text<'a>>, auto_create: bool, auto_created: bool, purges: bool, routing: i8,
+        max_consumers: i32, exclusive: Option<bool>, last_value: Option<bool>, consumer_window: Option<i32>,
+        last_value_key: Option<Text<'a>>, non_destructive: Option<bool>, consumers_before_dispatch: Option<i32>,
+        delay_before_dispatch: Option<i64>, group_rebalance: Option<bool>, group_buckets: Option<i32>,
+        auto_delete: Option<bool>, auto_delete_delay: Option<i64>, auto_delete_message_count: Option<i64>,
+        group_first_key: Option<Text<'a>>, ring_size: Option<i64>, enabled: Option<bool>,
+        group_rebalance_pause_dispatch: Option<bool>, configured: Option<bool>,
+    }
+
+    /// A description of an address.
+    AddressInfo<'a> {
+        exists: bool, queues: Vec<Text<'a>>, auto_create_queues: bool, auto_create: bool, purges: bool, max_consumers: i32,
+    }
+
+    /// A setting of a connector. Only strings are decoded.
+    Parameter { name: String, kind: u8, value: String }
+
+    /// How a client reaches a server.
+    Connector { name: String, factory: String, parameters: Vec<Parameter> }
+
+    /// A server that is up. Without any connector, the client takes its own for the primary.
+    Topology {
+        has_left: bool, node: String, event: i64, primary: Option<Connector>, backup: Option<Connector>, is_last: bool,
+        backup_group: Option<String>, scale_down_group: Option<String>, version: i32,
+    }
+}
+
+impl Connector {
+    /// Returns a TCP connector.
+    pub fn new(host: &str, port: u16, tls: bool) -> Connector {
+        const STRING: u8 = 3;
+        let parameters = [("host", host.into()), ("port", port.to_string()), ("sslEnabled", tls.to_string())];
+        Connector {
+            name: host.into(),
+            factory: "org.apache.activemq.artemis.core.remoting.impl.netty.NettyConnectorFactory".into(),
+            parameters: parameters.map(|(name, value)| Parameter { name: name.into(), kind: STRING, value }).into(),
+        }
+    }
+}
+
+impl QueueAttributes<'_> {
+    /// Returns the name of the first attribute that changes a queue's behavior.
+    pub fn first_set(&self) -> Option<&'static str> {
+        let all = [
+            ("exclusive", self.exclusive == Some(true)),
+            ("last-value", self.last_value == Some(true)),
+            ("last-value-key", self.last_value_key.is_some()),
+            ("non-destructive", self.non_destructive == Some(true)),
+            ("consumers-before-dispatch", self.consumers_before_dispatch > Some(0)),
+            ("group-rebalance", self.group_rebalance == Some(true)),
+            ("group-buckets", self.group_buckets > Some(-1)),
+            ("group-first-key", self.group_first_key.is_some()),
+            ("auto-delete", self.auto_delete == Some(true)),
+            ("ring-size", self.ring_size > Some(-1)),
+            ("enabled", self.enabled == Some(false)),
+        ];
+        all.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
+    }
+}
+
+/// In the last chunk of a large message, the length of its body before compression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BodyEnd(pub Option<i64>);
+
+impl Wire<'_> for BodyEnd {
+    fn get(input: &mut &[u8]) -> Result<Self, Error> {
+        (!bool::get(input)?).then(|| i64::get(input)).transpose().map(BodyEnd)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.is_none().put(out);
+        Trailing(self.0).put(out);
+    }
+}
+
+macro_rules! packets {
+    ($($code:literal $(| $alias:literal)* $name:ident $({ $($field:ident: $type:ty),* })?,)*) => {
+        /// A packet. `responds` says whether the sender wants a response.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Packet<'a> {
+            $(
+                #[doc = concat!("The packet type ", $code, ".")]
+                $name $({ $(#[doc = concat!("The field `", stringify!($field), "`.")] $field: $type),* })?,
+            )*
+            /// Any other type, such as those between servers.
+            Unknown(i8),
+        }
+
+        impl<'a> Packet<'a> {
+            /// Returns the packet's type.
+            pub fn code(&self) -> i8 {
+                match self {
+                    $(Packet::$name { .. } => $code,)*
+                    Packet::Unknown(code) => *code,
+                }
+            }
+
+            fn get(code: i8, input: &mut &'a [u8]) -> Result<Packet<'a>, Error> {
+                Ok(match code {
+                    $($code $(| $alias)* => Packet::$name $({ $($field: Wire::get(input)?),* })?,)*
+                    _ => Packet::Unknown(code),
+                })
+            }
+
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Packet::$name $({ $($field),* })? => { $($($field.put(out);)*)? })*
+                    Packet::Unknown(_) => {}
+                }
+            }
+        }
+    };
+}
+
+packets! {
+    10 Ping { ttl_ms: i64 },
+    11 | 124 | -19 Disconnect { node: Option<Text<'a>> },
+    113 SubscribeTopology { is_server: bool, version: i32 },
+    -17 Topology { member: Topology },
+    -4 CheckFailover { node: Option<String> },
+    -5 FailoverChecked { is_ok: bool },
+    30 | -18 CreateSession { session: NewSession },
+    31 SessionCreated { version: i32 },
+    32 Reattach { name: String, last_confirmed: i32 },
+    33 Reattached { last_confirmed: i32, is_ok: bool },
+
+    20 Exception { code: i32, text: Option<String>, correlation: i64 },
+    21 Done { correlation: i64 },
+    22 Confirmed { command: i32 },
+    105 Metadata { key: String, value: String, responds: bool },
+    106 UniqueMetadata { key: String, value: String, responds: bool },
+    67 Start,
+    68 Stop,
+    69 Close,
+
+    -11 CreateAddress { address: Text<'a>, routing: Vec<i8>, responds: bool, auto_created: bool },
+    -12 CreateQueue {
+        queue: NewQueue<'a>, temporary: bool, responds: bool, auto_created: bool, routing: i8, max_consumers: i32,
+        purges: bool, attributes: QueueAttributes<'a>
+    },
+    -13 CreateSharedQueue {
+        queue: NewQueue<'a>, routing: i8, responds: bool, max_consumers: Option<i32>, purges: Option<bool>,
+        attributes: QueueAttributes<'a>
+    },
+    35 DeleteQueue { name: Text<'a> },
+    45 QueryQueue { name: Text<'a> },
+    -14 QueueInfo { info: QueueInfo<'a> },
+    49 QueryAddress { address: Text<'a> },
+    -15 AddressInfo { info: AddressInfo<'a> },
+
+    71 Send { message: Message<'a>, responds: bool, correlation: i64 },
+    72 SendLarge { header: Header<'a> },
+    73 SendChunk { bytes: &'a [u8], end: BodyEnd, responds: bool, correlation: i64 },
+    79 RequestCredit { bytes: i32, address: Text<'a> },
+    80 ProducerCredit { bytes: i32, address: Text<'a> },
+
+    40 CreateConsumer { consumer: NewConsumer<'a> },
+    74 CloseConsumer { consumer: i64 },
+    12 ConsumerEnded { consumer: i64 },
+    70 ConsumerCredit { consumer: i64, bytes: i32 },
+    78 ForceDelivery { consumer: i64, sequence: i64 },
+    75 Deliver { message: Message<'a>, consumer: i64, count: i32 },
+    76 DeliverLarge { consumer: i64, count: i32, length: i64, header: Header<'a> },
+    77 DeliverChunk { bytes: &'a [u8], continues: bool, consumer: i64 },
+    41 Acknowledge { consumer: i64, id: i64, responds: bool },
+    81 AcknowledgeOne { consumer: i64, id: i64, responds: bool },
+    42 Expired { consumer: i64, id: i64 },
+
+    43 Commit { correlation: Trailing<i64> },
+    44 Rollback { has_seen_next: bool },
+    51 XaStart { xid: Xid<'a> },
+    57 XaJoin { xid: Xid<'a> },
+    59 XaResume { xid: Xid<'a> },
+    58 XaSuspend,
+    52 XaEnd { xid: Xid<'a>, fails: bool },
+    54 XaPrepare { xid: Xid<'a> },
+    53 XaCommit { xid: Xid<'a>, is_one_phase: bool },
+    56 XaRollback { xid: Xid<'a> },
+    60 XaForget { xid: Xid<'a> },
+    39 XaInterrupted { xid: Xid<'a> },
+    55 XaResult { is_error: bool, code: i32, text: Option<String>, correlation: i64 },
+    61 XaRecover,
+    62 XaRecovered { xids: Vec<Xid<'a>> },
+    63 XaSetTimeout { seconds: i32 },
+    64 XaTimeoutSet { is_ok: bool },
+    65 XaGetTimeout,
+    66 XaTimeout { seconds: i32 },
+}
+
+impl Packet<'_> {
+    /// Appends the packet as a frame. Returns the frame's size, which is what it takes of a window.
+    pub fn encode(&self, channel: i64, out: &mut Vec<u8>) -> usize {
+        put_sized(out, |out| {
+            self.code().put(out);
+            channel.put(out);
+            self.put(out);
+        })
+    }
+
+    /// Returns the correlation id of the response that a client's packet asks for, if any.
+    pub fn correlation(&self) -> Option<i64> {
+        use Packet::*;
+        match *self {
+            Send { responds, correlation, .. } | SendChunk { responds, correlation, .. } => {
+                responds.then_some(correlation)
+            }
+            Commit { correlation } => correlation.0,
+            Metadata { responds, .. }
+            | CreateAddress { responds, .. }
+            | CreateQueue { responds, .. }
+            | CreateSharedQueue { responds, .. }
+            | CreateConsumer { consumer: NewConsumer { responds, .. } }
+            | Acknowledge { responds, .. }
+            | AcknowledgeOne { responds, .. } => responds.then_some(UNCORRELATED),
+            Confirmed { .. }
+            | Start
+            | SendLarge { .. }
+            | RequestCredit { .. }
+            | ConsumerCredit { .. }
+            | ForceDelivery { .. }
+            | Expired { .. }
+            | XaInterrupted { .. } => None,
+            _ => Some(UNCORRELATED),
+        }
+    }
+}
+
+/// A packet on a channel.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Frame<'a> {
+    /// The channel's id.
+    pub channel: i64,
+    /// The packet.
+    pub packet: Packet<'a>,
+    /// The size on the wire.
+    pub size: usize,
+}
+
+impl<'a> Frame<'a> {
+    /// Decodes the first frame of `input`, if that is complete.
+    ///
+    /// # Errors
+    /// The frame is malformed, or states a length above `limit`.
+    pub fn decode(mut input: &'a [u8], limit: usize) -> Result<Option<Frame<'a>>, Error> {
+        let Ok(length) = u32::get(&mut input).map(|length| length as usize) else { return Ok(None) };
+        if length > limit {
+            return Err(Error::TooLarge { length, limit });
+        }
+        let Some(mut fields) = input.split_off(..length) else { return Ok(None) };
+        let (code, channel) = (i8::get(&mut fields)?, i64::get(&mut fields)?);
+        Ok(Some(Frame { channel, packet: Packet::get(code, &mut fields)?, size: 4 + length }))
+    }
+}
