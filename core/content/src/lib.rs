@@ -3,6 +3,7 @@
 //! No other crate interprets a `ContentFormat` or decodes stored content.
 
 pub mod amqp10;
+pub mod artemis;
 mod delivery;
 mod derived;
 mod error;

@@ -15,7 +15,7 @@ pub(crate) use from_amqp10::{binary_kind, map_key, put_body_value, stated_kind};
 pub use outgoing::{Scratch, Source, outgoing};
 pub(crate) use to_amqp10::{NULL_OBJECT, blob_error, fields_to_amqp10, to_amqp10};
 pub use values::Strings;
-pub(crate) use values::{property_text, put_amqp10};
+pub(crate) use values::{Scalar, body_scalar, property, property_text, put_amqp10};
 
 use super::amqp10::{self, DUPLICATE_ID};
 use super::stomp::Target;

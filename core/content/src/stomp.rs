@@ -3,6 +3,7 @@
 mod incoming;
 mod outgoing;
 
+pub(crate) use incoming::correlation_id;
 pub use incoming::{Arrival, Body, Incoming};
 pub use outgoing::{Delivery, Outgoing};
 
@@ -67,7 +68,7 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the value of `x-opt-jms-dest` and `x-opt-jms-reply-to`.
-    fn jms_kind(self) -> i8 {
+    pub(crate) fn jms_kind(self) -> i8 {
         Temporary::parse(self.name).map_or(self.is_topic.into(), |parts| 2 + i8::from(parts.is_topic))
     }
 }

@@ -4,6 +4,7 @@
 //! twice: the first pass validates and measures, and the second produces the chunks.
 
 mod amqp10;
+mod artemis;
 mod openwire;
 mod pass;
 #[cfg(test)]
@@ -29,6 +30,8 @@ pub enum Target {
     OpenWire(Strings),
     /// STOMP.
     Stomp,
+    /// Artemis Core. A map or stream message is converted in memory.
+    Core,
 }
 
 /// All of a converted message but its body.
@@ -93,6 +96,14 @@ enum Stage {
         pass: Pass,
     },
     Sending(Pass),
+    /// Appends the body to the fields, for a conversion in memory.
+    Collecting {
+        fields: Bytes,
+        content: Vec<u8>,
+        pass: Pass,
+    },
+    /// What is left to send of that conversion.
+    Converted(Bytes),
     Done,
 }
 
@@ -124,7 +135,12 @@ impl Converter {
     /// Returns the range of the stored content to push next. It is empty while earlier input lasts.
     pub fn next_read(&self) -> Range<u64> {
         match &self.stage {
-            Stage::Measuring { pass, .. } | Stage::Sending(pass) if pass.has_backlog() => self.offset..self.offset,
+            Stage::Converted(_) => self.offset..self.offset,
+            Stage::Measuring { pass, .. } | Stage::Collecting { pass, .. } | Stage::Sending(pass)
+                if pass.has_backlog() =>
+            {
+                self.offset..self.offset
+            }
             _ => self.offset..self.total.min(self.offset + CHUNK_BYTES),
         }
     }
@@ -136,11 +152,15 @@ impl Converter {
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Fields(mut start) => {
                 start.extend_from_slice(&chunk);
+                let target = if self.target == Target::Core { Target::Stomp } else { self.target };
                 let planned = match self.head.format {
-                    ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, self.target),
-                    ContentFormat::OpenWire => openwire::plan(&start, self.total, self.target)?,
+                    ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, target),
+                    ContentFormat::OpenWire => openwire::plan(&start, self.total, target)?,
                 };
                 match planned {
+                    Some((fields, plan)) if self.target == Target::Core => {
+                        return self.follow(fields, artemis::adapt(plan));
+                    }
                     Some((fields, plan)) => return self.follow(fields, plan),
                     None if is_last => return Err(pass::truncated()),
                     None => self.stage = Stage::Fields(start),
@@ -157,6 +177,22 @@ impl Converter {
                     self.stage = Stage::Sending(pass);
                 }
                 return Ok(Progress::Chunk(converted.into()));
+            }
+            Stage::Collecting { fields, mut content, mut pass } => {
+                content.extend(pass.push(chunk, is_last)?);
+                if pass.is_done() {
+                    let (kind, body) = artemis::convert_whole(&content)?;
+                    let outline = Outline { fields, kind, length: body.len() as u64 };
+                    self.stage = Stage::Converted(body);
+                    return Ok(Progress::Ready(outline));
+                }
+                self.stage = Stage::Collecting { fields, content, pass };
+            }
+            Stage::Converted(mut body) => {
+                if body.len() as u64 > CHUNK_BYTES {
+                    self.stage = Stage::Converted(body.split_off(CHUNK_BYTES as usize));
+                }
+                return Ok(Progress::Chunk(body));
             }
             Stage::Done => unreachable!("nothing is read after the last chunk"),
         }
@@ -176,8 +212,16 @@ impl Converter {
         if self.target != Target::Stomp {
             pass::check_length(length)?;
         }
-        self.stage = Stage::Sending(self.begin_pass(plan, Some(lengths)));
-        Ok(Progress::Ready(Outline { fields, kind: plan.kind, length }))
+        let (pass, mut kind) = (self.begin_pass(plan, Some(lengths)), plan.kind);
+        if self.target == Target::Core && matches!(kind, MessageKind::Map | MessageKind::Stream) {
+            if length <= crate::MAX_WHOLE_BYTES {
+                self.stage = Stage::Collecting { content: fields.to_vec(), fields, pass };
+                return Ok(Progress::Preparing);
+            }
+            kind = MessageKind::Bytes;
+        }
+        self.stage = Stage::Sending(pass);
+        Ok(Progress::Ready(Outline { fields, kind, length }))
     }
 
     fn begin_pass(&mut self, plan: &Plan, lengths: Option<Vec<u32>>) -> Pass {

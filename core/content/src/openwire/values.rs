@@ -85,7 +85,7 @@ pub(super) fn display(value: Primitive<'_>) -> Cow<'_, str> {
 }
 
 /// An AMQP value as OpenWire can carry it.
-pub(super) enum Scalar<'a> {
+pub(crate) enum Scalar<'a> {
     Typed(Primitive<'a>),
     Text(Cow<'a, str>),
 }
@@ -100,7 +100,7 @@ impl Scalar<'_> {
 }
 
 /// Converts a value in a map or stream body. Returns `None` if it is compound.
-pub(super) fn body_scalar(data: Data<'_>) -> Option<Scalar<'_>> {
+pub(crate) fn body_scalar(data: Data<'_>) -> Option<Scalar<'_>> {
     Some(match data {
         Data::List(_) | Data::Map(_) | Data::Array(_) | Data::Described(..) => return None,
         Data::Binary(bytes) => Scalar::Typed(Primitive::Bytes(bytes)),
@@ -110,7 +110,7 @@ pub(super) fn body_scalar(data: Data<'_>) -> Option<Scalar<'_>> {
 }
 
 /// Converts the value of a property. Unsigned numbers widen, and the types that JMS lacks become strings.
-pub(super) fn property(data: Data<'_>) -> Scalar<'_> {
+pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
     use Scalar::{Text, Typed};
     match data {
         Data::Null => Typed(Primitive::Null),

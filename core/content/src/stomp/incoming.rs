@@ -147,7 +147,7 @@ impl Incoming<'_> {
 }
 
 /// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame shows that id.
-fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
+pub(crate) fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
     let is_exact = |id: &MessageId<'_>| !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text;
     amqp10::typed_id(text, binary).filter(is_exact).unwrap_or(MessageId::String(text))
 }

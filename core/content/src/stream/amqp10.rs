@@ -112,7 +112,7 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
         (_, Type::Null, _) => empty,
         (_, Type::Binary, _) => Plan::verbatim(binary, inside..end),
         (_, Type::String | Type::Symbol, Target::Stomp) => Plan::verbatim(MessageKind::Text, inside..end),
-        (_, _, Target::Stomp | Target::Amqp10) => Plan::verbatim(MessageKind::Stream, at..total),
+        (_, _, Target::Stomp | Target::Core | Target::Amqp10) => Plan::verbatim(MessageKind::Stream, at..total),
         (Section::Sequence, _, _) => {
             sections(MessageKind::Stream, Section::Sequence).or(Plan::verbatim(MessageKind::Bytes, at..total))
         }

@@ -19,12 +19,16 @@ pub(super) enum Coding {
     Modified,
     /// As `Modified`, for bytes that may not be text.
     CheckedModified,
+    /// To UTF-16 with the low byte first.
+    Utf16,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Part {
     Literal(&'static [u8]),
     Number(u32),
+    /// All further runs are text, and become UTF-16.
+    Utf16,
     /// These parts behind the 32-bit length of their output.
     Sized(Vec<Part>),
     /// The end of a `Sized` whose output began at `start`.
@@ -47,6 +51,8 @@ pub(super) struct Writer {
     /// The lengths and counts that precede what they describe. The first pass finds them for the second.
     lengths: Vec<u32>,
     next_slot: usize,
+    /// Replaces the coding of each run.
+    coding: Option<Coding>,
     /// The parts to come, last first.
     stack: Vec<Part>,
 }
@@ -86,7 +92,8 @@ impl Writer {
                 self.then(parts);
             }
             Part::EndSized { slot, start } => self.fill(slot, (self.position() - start) as u32),
-            Part::Run(left, coding) => self.run(left, coding, input, is_end)?,
+            Part::Utf16 => self.coding = Some(Coding::Utf16),
+            Part::Run(left, coding) => self.run(left, self.coding.unwrap_or(coding), input, is_end)?,
             Part::OpenWire(part) => part.step(input, self)?,
             Part::Amqp10(part) => part.step(input, self)?,
         }
@@ -108,6 +115,7 @@ impl Writer {
         let piece = take(input, length)?;
         match coding {
             Coding::Copy => self.bytes.extend_from_slice(piece),
+            Coding::Utf16 => packhorse_artemis::Text::encode(&Text::from_bytes(piece)?.to_str(), &mut self.bytes),
             Coding::Standard => self.bytes.extend_from_slice(Text::from_bytes(piece)?.to_str().as_bytes()),
             Coding::CheckedModified if str::from_utf8(piece).is_err() => return Err(wire::Error::InvalidText.into()),
             Coding::Modified | Coding::CheckedModified => Text::from_bytes(piece)?.encode_modified(&mut self.bytes),

@@ -1,0 +1,37 @@
+//! Artemis Core messages, which are stored as AMQP 1.0 in the JMS mapping.
+
+mod body;
+mod incoming;
+mod outgoing;
+
+pub(crate) use body::from_amqp10 as body_from_amqp10;
+pub use incoming::{Incoming, temporary_name};
+pub use outgoing::Outgoing;
+
+use packhorse_artemis::kind;
+
+/// Holds the Core type of a message whose body is stored unchanged, because no AMQP value can represent it exactly.
+const RAW_KIND: &str = "x-opt-packhorse-core-type";
+const MESSAGE_TYPE: &str = "x-opt-jms-msg-type";
+/// The index is the value of [`MESSAGE_TYPE`].
+const KINDS: [u8; 6] = [kind::PLAIN, kind::OBJECT, kind::MAP, kind::BYTES, kind::STREAM, kind::TEXT];
+/// The index is the value of `x-opt-jms-reply-to`.
+const PREFIXES: [&str; 4] = ["queue://", "topic://", "temp-queue://", "temp-topic://"];
+
+/// Holds the parts of a converted message that are not in the original.
+#[derive(Debug, Default)]
+pub struct Buffers {
+    texts: [Vec<u8>; 7],
+    properties: Vec<u8>,
+}
+
+/// Reads a UUID in its canonical form.
+pub fn parse_uuid(text: &str) -> Option<u128> {
+    let digit = |number: u128, (at, byte): (usize, u8)| match (at, byte) {
+        (8 | 13 | 18 | 23, _) => (byte == b'-').then_some(number),
+        (_, b'0'..=b'9') => Some(number << 4 | u128::from(byte - b'0')),
+        (_, b'a'..=b'f') => Some(number << 4 | u128::from(byte - b'a' + 10)),
+        _ => None,
+    };
+    (text.len() == 36).then(|| text.bytes().enumerate().try_fold(0, digit))?
+}

@@ -1,0 +1,175 @@
+//! Converts bodies and values between Core and AMQP 1.0.
+
+use super::{KINDS, MESSAGE_TYPE};
+use crate::openwire::{NULL_OBJECT, Scalar, binary_kind, body_scalar};
+use packhorse_amqp10::codec::{self, Data, ValueWriter};
+use packhorse_amqp10::message::{BodySection, MessageView, write_data, write_sequence, write_value};
+use packhorse_artemis::{Properties, PropertyWriter, Text, Value, Wire, kind, put_text};
+use packhorse_openwire::{MessageKind, Primitive};
+
+const STRING8: u8 = 0xa1;
+const STRING32: u8 = 0xb1;
+
+/// Appends a value as AMQP. Returns false if it has an unpaired surrogate, which is replaced.
+pub(super) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
+    match value {
+        Value::Null => codec::put_null(out),
+        Value::Boolean(value) => codec::put_boolean(out, value),
+        Value::Byte(number) => codec::put_byte(out, number),
+        Value::Short(number) => codec::put_short(out, number),
+        Value::Int(number) => codec::put_int(out, number),
+        Value::Long(number) => codec::put_long(out, number),
+        Value::Float(number) => codec::put_float(out, number),
+        Value::Double(number) => codec::put_double(out, number),
+        Value::Bytes(bytes) => codec::put_binary(out, bytes),
+        Value::Char(unit) => {
+            let character = char::from_u32(unit.into());
+            codec::put_char(out, character.unwrap_or(char::REPLACEMENT_CHARACTER));
+            return character.is_some();
+        }
+        Value::Text(text) => {
+            // A code unit becomes at most three bytes.
+            let front: &[u8] = if text.count_units() <= 85 { &[STRING8, 0] } else { &[STRING32, 0, 0, 0, 0] };
+            out.extend_from_slice(front);
+            let (start, width, is_exact) = (out.len(), front.len() - 1, text.append_to(out));
+            let length = ((out.len() - start) as u32).to_be_bytes();
+            out[start - width..start].copy_from_slice(&length[4 - width..]);
+            return is_exact;
+        }
+    }
+    true
+}
+
+/// Appends a body as an AMQP section. Returns `None` if that would not hold exactly the same.
+pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let (input, mut is_exact) = (&mut body, true);
+    match kind {
+        kind::PLAIN => {}
+        kind::BYTES => write_data(out, std::mem::take(input)),
+        kind::OBJECT => write_data(out, if input.is_empty() { NULL_OBJECT } else { Wire::get(input).ok()? }),
+        kind::TEXT => {
+            let text = if input.is_empty() { None } else { Option::<Text<'_>>::get(input).ok()? };
+            write_value(out, |out| is_exact = put_amqp10(out, text.map_or(Value::Null, Value::Text)));
+        }
+        kind::MAP => {
+            let entries = if input.is_empty() { Properties::default() } else { Properties::get(input).ok()? };
+            let items = entries.iter().flat_map(|(key, value)| [Value::Text(key), value]);
+            write_value(out, |out| {
+                ValueWriter::map(out, |map| items.for_each(|item| is_exact &= put_amqp10(map.next(), item)))
+            });
+        }
+        kind::STREAM => write_sequence(out, |list| {
+            while is_exact && !input.is_empty() {
+                is_exact = stream_item_to_amqp10(input, list.next()) == Ok(true);
+            }
+        }),
+        _ => return None,
+    }
+    (is_exact && input.is_empty()).then_some(())
+}
+
+fn stream_item_to_amqp10(input: &mut &[u8], out: &mut Vec<u8>) -> Result<bool, packhorse_artemis::Error> {
+    if input[0] != Value::TEXT {
+        return Value::get(input).map(|value| value != Value::Null && put_amqp10(out, value));
+    }
+    *input = &input[1..];
+    match Option::<String>::get(input)? {
+        Some(text) => codec::put_string(out, &text),
+        None => codec::put_null(out),
+    }
+    Ok(true)
+}
+
+fn typed(value: Primitive<'_>) -> Value<'_> {
+    match value {
+        Primitive::Boolean(value) => Value::Boolean(value),
+        Primitive::Byte(number) => Value::Byte(number),
+        Primitive::Char(unit) => Value::Char(unit),
+        Primitive::Short(number) => Value::Short(number),
+        Primitive::Int(number) => Value::Int(number),
+        Primitive::Long(number) => Value::Long(number),
+        Primitive::Float(number) => Value::Float(number),
+        Primitive::Double(number) => Value::Double(number),
+        Primitive::Bytes(bytes) => Value::Bytes(bytes),
+        Primitive::Null => Value::Null,
+        Primitive::String(_) | Primitive::Map(_) | Primitive::List(_) => unreachable!("these are no typed scalars"),
+    }
+}
+
+pub(super) fn put_entry(map: &mut PropertyWriter<'_>, name: &str, value: Scalar<'_>) {
+    match value {
+        Scalar::Text(text) => map.put_text(name, &[&text]),
+        Scalar::Typed(value) => map.put(name, typed(value)),
+    }
+}
+
+/// Returns the Core type and body. A body that fits no type becomes bytes, in its AMQP encoding.
+pub(crate) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
+    let stated =
+        view.message_annotation(MESSAGE_TYPE).and_then(|code| KINDS.get(usize::try_from(code.as_integer()?).ok()?));
+    let (stated, is_object) = (stated.copied().unwrap_or(kind::PLAIN), binary_kind(view) == MessageKind::Object);
+    let mut parts = view.body().filter_map(|section| match section {
+        BodySection::Data(bytes) => Some(bytes),
+        BodySection::Value(value) => value.as_binary(),
+        BodySection::Sequence(_) => None,
+    });
+    out.clear();
+    let converted = match (parts.next(), parts.next(), view.body().next()) {
+        (Some(NULL_OBJECT), None, _) if is_object => Some(kind::OBJECT),
+        (Some(bytes), None, _)
+            if stated == kind::TEXT
+                && let Ok(text) = str::from_utf8(bytes) =>
+        {
+            Some(put_body_text(out, text))
+        }
+        (Some(bytes), None, _) if !is_object => return (kind::BYTES, bytes),
+        (Some(first), second, _) => {
+            [first].into_iter().chain(second).chain(parts).for_each(|part| out.extend_from_slice(part));
+            if is_object {
+                out.splice(..0, (out.len() as u32).to_be_bytes());
+            }
+            Some(if is_object { kind::OBJECT } else { kind::BYTES })
+        }
+        (.., Some(BodySection::Value(value))) if !value.is_null() => match value.data() {
+            Data::String(text) | Data::Symbol(text) => Some(put_body_text(out, text)),
+            Data::Map(map) => put_map(out, map),
+            Data::List(list) if stated == kind::STREAM => put_stream(out, list.iter()),
+            _ => None,
+        },
+        (.., Some(BodySection::Sequence(_))) => {
+            let lists = view.body().filter_map(|s| if let BodySection::Sequence(list) = s { Some(list) } else { None });
+            put_stream(out, lists.flat_map(|list| list.iter()))
+        }
+        _ => return (stated, if matches!(stated, kind::TEXT | kind::MAP) { &[0] } else { &[] }),
+    };
+    converted.map_or((kind::BYTES, &view.bytes()[view.layout().body_start()..]), |kind| (kind, &out[..]))
+}
+
+fn put_body_text(out: &mut Vec<u8>, text: &str) -> u8 {
+    true.put(out);
+    put_text(out, &[text]);
+    kind::TEXT
+}
+
+fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>) -> Option<u8> {
+    let mut writer = PropertyWriter::new(out);
+    for (key, value) in map.iter() {
+        put_entry(&mut writer, key.as_text()?, body_scalar(value.data())?);
+    }
+    out.splice(..0, [1].into_iter().chain((map.iter().count() as u32).to_be_bytes()));
+    Some(kind::MAP)
+}
+
+fn put_stream<'v>(out: &mut Vec<u8>, items: impl Iterator<Item = codec::Value<'v>>) -> Option<u8> {
+    for item in items {
+        match body_scalar(item.data())? {
+            Scalar::Typed(Primitive::Null) => out.extend([Value::TEXT, 0]),
+            Scalar::Typed(value) => typed(value).put(out),
+            Scalar::Text(text) => {
+                out.push(Value::TEXT);
+                Some(text.into_owned()).put(out);
+            }
+        }
+    }
+    Some(kind::STREAM)
+}

@@ -1,0 +1,194 @@
+//! From a Core message to stored content.
+
+use super::body::{self, put_amqp10};
+use super::{Buffers, KINDS, MESSAGE_TYPE, PREFIXES, RAW_KIND};
+use crate::amqp10::{self, JAVA_OBJECT, OCTET_STREAM};
+use crate::stomp::{Arrival, Target, correlation_id};
+use crate::stream::CHUNK_BYTES;
+use crate::{Error, ErrorKind};
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
+use packhorse_amqp10::message::{self, MessageView, Section};
+use packhorse_artemis::{Header, Text, Value, kind, property};
+use packhorse_model::{BrokerId, DuplicateId, QueueName, Temporary};
+use packhorse_openwire::Inflater;
+
+/// Returns the broker's name for a temporary destination that a client has named `alias`.
+pub fn temporary_name(alias: &str, is_topic: bool, home: BrokerId) -> QueueName {
+    Temporary::name(is_topic, home, u128::from_be_bytes(DuplicateId::of(alias.as_bytes()).0))
+}
+
+/// A message's header, and what its connection adds to it.
+pub struct Incoming<'a> {
+    /// The header.
+    pub header: &'a Header<'a>,
+    /// The destination, under the broker's name for it.
+    pub to: Target<'a>,
+    /// The broker that has the connection.
+    pub home: BrokerId,
+    /// The limit for a body after decompression.
+    pub max_body_bytes: usize,
+    /// Broker time, in milliseconds.
+    pub broker_ms: u64,
+    /// Milliseconds since the Unix epoch.
+    pub wall_ms: i64,
+}
+
+fn invalid(text: String) -> Error {
+    Error::new(ErrorKind::Invalid, text)
+}
+
+/// The values of the reserved properties, in the order of their names.
+struct Reserved<'a>([Option<Value<'a>>; property::RESERVED.len()]);
+
+fn reserved_index(name: Text<'_>) -> Option<usize> {
+    property::RESERVED.iter().position(|known| name.is(known))
+}
+
+impl<'a> Reserved<'a> {
+    fn of(header: &Header<'a>) -> Reserved<'a> {
+        let mut values = [None; _];
+        for (name, value) in header.properties.iter().filter(|(_, value)| *value != Value::Null) {
+            reserved_index(name).into_iter().for_each(|index| values[index] = Some(value));
+        }
+        Reserved(values)
+    }
+
+    #[inline]
+    fn get(&self, name: &str) -> Option<Value<'a>> {
+        self.0[property::RESERVED.iter().position(|known| *known == name)?]
+    }
+
+    #[inline]
+    fn text<'b>(&self, name: &str, buffer: &'b mut Vec<u8>) -> Result<Option<&'b str>, Error> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        Ok(Some(value.as_text().ok_or_else(|| wrong_type(name, "a string", value))?.read(buffer)))
+    }
+
+    #[inline]
+    fn integer(&self, name: &str) -> Result<Option<i64>, Error> {
+        self.get(name).map(|value| value.as_integer().ok_or_else(|| wrong_type(name, "an integer", value))).transpose()
+    }
+}
+
+#[cold]
+fn wrong_type(name: &str, wanted: &str, value: Value<'_>) -> Error {
+    invalid(format!("property {name} must be {wanted}, got {:.60}", format!("{value:?}")))
+}
+
+impl Incoming<'_> {
+    /// Replaces `out` with an AMQP message. Also returns the offset at which its content starts.
+    pub fn encode(&self, body: &[u8], buffers: &mut Buffers, out: &mut Vec<u8>) -> Result<(Arrival, usize), Error> {
+        let reserved = Reserved::of(self.header);
+        let is_compressed = reserved.get(property::COMPRESSED) == Some(Value::Boolean(true));
+        let inflated = is_compressed.then(|| self.inflate(body)).transpose()?;
+        let body = inflated.as_deref().unwrap_or(body);
+        self.put_fields(&reserved, false, buffers, out)?;
+        if body::to_amqp10(self.header.kind, body, out).is_none() {
+            self.put_fields(&reserved, true, buffers, out)?;
+            message::write_data(out, body);
+        }
+        let view = MessageView::parse(out, &Limits::default())
+            .map_err(|error| invalid(format!("the message cannot be stored: {error}")))?;
+        let (mut head, start) = amqp10::read(&view, self.header.durable, self.broker_ms);
+        amqp10::read_times(&view, &mut head, self.wall_ms)?;
+        Ok((Arrival { head, duplicate_id: amqp10::duplicate_id(&view)? }, start))
+    }
+
+    #[cold]
+    fn inflate(&self, mut input: &[u8]) -> Result<Vec<u8>, Error> {
+        let (mut inflater, mut out, limit) = (Inflater::default(), Vec::new(), self.max_body_bytes);
+        while out.len() <= limit {
+            let before = (input.len(), out.len());
+            match inflater.inflate(&mut input, &mut out, CHUNK_BYTES as usize) {
+                Ok(true) => return Ok(out),
+                Ok(false) if before != (input.len(), out.len()) => {}
+                _ => return Err(invalid("the compressed body is not a complete zlib stream".into())),
+            }
+        }
+        Err(invalid(format!("a body must have at most {limit} bytes after decompression, got {} or more", out.len())))
+    }
+
+    fn put_fields(
+        &self,
+        reserved: &Reserved<'_>,
+        is_raw: bool,
+        buffers: &mut Buffers,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let (header, [id, reply_to, correlation, subject, group, user, content_type]) =
+            (self.header, &mut buffers.texts);
+        let (kind, mut temporary) = (if is_raw { kind::BYTES } else { header.kind }, None);
+        let reply_to = reserved.text(property::REPLY_TO, reply_to)?.map(|text| self.reply_to(text, &mut temporary));
+        let delivery_time = reserved.integer(property::DELIVERY_TIME)?.filter(|at_ms| *at_ms > 0);
+        let codes = [
+            (MESSAGE_TYPE, KINDS.iter().position(|known| *known == kind).map(|code| code as i8)),
+            ("x-opt-jms-dest", Some(self.to.jms_kind())),
+            ("x-opt-jms-reply-to", reply_to.map(Target::jms_kind)),
+            (RAW_KIND, is_raw.then_some(header.kind.cast_signed())),
+        ];
+        out.clear();
+        message::write_header(out, Some(header.durable), Some(header.priority).filter(|it| *it != 4), None, None, None);
+        message::write_annotations(out, |map| {
+            for (key, code) in codes.into_iter().filter_map(|(key, code)| Some((key, code?))) {
+                codec::put_symbol(map.next(), key);
+                codec::put_byte(map.next(), code);
+            }
+            if let Some(at_ms) = delivery_time {
+                codec::put_symbol(map.next(), amqp10::DELIVERY_TIME);
+                codec::put_long(map.next(), at_ms);
+            }
+        });
+        let content_type = reserved.text(property::CONTENT_TYPE, content_type)?.filter(|text| text.is_ascii());
+        let fields = Properties {
+            message_id: header.uuid.map(|uuid| MessageId::String(message_id(uuid, id))),
+            user_id: reserved.text(property::USER_ID, user)?.map(str::as_bytes),
+            to: Some(self.to.name),
+            subject: reserved.text(property::TYPE, subject)?,
+            reply_to: reply_to.map(|target| target.name),
+            correlation_id: match reserved.get(property::CORRELATION_ID) {
+                Some(Value::Bytes(bytes)) => Some(MessageId::Binary(bytes)),
+                _ => reserved
+                    .text(property::CORRELATION_ID, correlation)?
+                    .map(|text| correlation_id(text, &mut buffers.properties)),
+            },
+            content_type: match kind {
+                kind::OBJECT => Some(JAVA_OBJECT),
+                kind::BYTES => content_type.filter(|text| *text != JAVA_OBJECT).or(Some(OCTET_STREAM)),
+                _ => content_type,
+            },
+            absolute_expiry_time: Some(header.expiration).filter(|at_ms| *at_ms > 0),
+            creation_time: Some(header.timestamp).filter(|at_ms| *at_ms != 0),
+            group_id: reserved.text(property::GROUP_ID, group)?,
+            group_sequence: reserved.integer(property::GROUP_SEQUENCE)?.map(|number| number as u32),
+            ..Properties::default()
+        };
+        fields.encode(out);
+        let mut others = header.properties.iter().filter(|(name, _)| reserved_index(*name).is_none()).peekable();
+        if others.peek().is_some() {
+            codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+            let items = others.flat_map(|(name, value)| [Value::Text(name), value]);
+            ValueWriter::map(out, |map| items.for_each(|item| _ = put_amqp10(map.next(), item)));
+        }
+        Ok(())
+    }
+
+    fn reply_to<'t>(&self, text: &'t str, temporary: &'t mut Option<QueueName>) -> Target<'t> {
+        let prefixed = PREFIXES.iter().enumerate().find_map(|(code, prefix)| Some((code, text.strip_prefix(prefix)?)));
+        let (code, mut name) = prefixed.unwrap_or((0, text));
+        let is_topic = code % 2 == 1;
+        if code >= 2 && Temporary::parse(name).is_none() {
+            name = temporary.insert(temporary_name(name, is_topic, self.home)).as_str();
+        }
+        Target { name, is_topic }
+    }
+}
+
+fn message_id(uuid: u128, out: &mut Vec<u8>) -> &str {
+    b"ID:"[..].clone_into(out);
+    for (index, byte) in uuid.to_be_bytes().into_iter().enumerate() {
+        out.extend(matches!(index, 4 | 6 | 8 | 10).then_some(b'-'));
+        out.extend([byte >> 4, byte & 0xf].map(|digit| b"0123456789abcdef"[usize::from(digit)]));
+    }
+    str::from_utf8(out).expect("the id is ASCII")
+}
