@@ -24,6 +24,8 @@ pub(crate) struct Consumer {
     pub(crate) pre_settled: bool,
     /// A rollback leaves its deliveries with it.
     pub(crate) retains: bool,
+    /// A message that it takes on its own gets its own dispatch mark.
+    pub(crate) marks_exactly: bool,
     /// Deliveries it may have been given in all, and those it was given.
     limit: u64,
     given: u64,
@@ -270,6 +272,12 @@ impl Consumers {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn set_marks_exactly(&mut self, id: ConsumerId) {
+        if let Some(index) = self.index(id) {
+            self.get_mut(index).marks_exactly = true;
+        }
     }
 
     /// From now on, a rollback leaves this consumer's deliveries with it.

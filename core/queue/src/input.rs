@@ -320,6 +320,11 @@ pub enum Input<'a> {
         /// The consumer.
         consumer: ConsumerId,
     },
+    /// From now on, a crash flags no neighbor of a message that this consumer takes on its own, at a low rate.
+    MarkExactly {
+        /// The consumer.
+        consumer: ConsumerId,
+    },
     /// A consumer has redelivered a message from its own copy.
     Redelivered {
         /// The delivery.

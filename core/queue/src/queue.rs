@@ -264,6 +264,7 @@ impl Queue {
                 }
             }
             Input::Settle { key, outcome } => return Answer::Settled(self.settlement(turn, out).settle(key, outcome)),
+            Input::MarkExactly { consumer } => self.entries.consumers_mut().set_marks_exactly(consumer),
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
             Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
             Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),

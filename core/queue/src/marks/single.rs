@@ -28,7 +28,7 @@ impl Marks {
     #[cold]
     pub(crate) fn mark_single(&mut self, cx: &mut Context<'_, '_>, consumer: u32, slot: &Slot) -> Option<bool> {
         let consumer = cx.entries.consumers().get(consumer);
-        if !consumer.retains || consumer.credit() != 1 {
+        if !(consumer.retains || consumer.marks_exactly) || consumer.credit() != 1 {
             return None;
         }
         let (marks, sequence) = (self.single.get_or_insert_default(), slot.sequence);
