@@ -39,7 +39,7 @@ pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
 pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
-pub(crate) use node::{FoundNode, NodeQuery};
+pub(crate) use node::{Existing, FoundNode, NodeQuery};
 pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
 pub(crate) use peer::PeerReport;

@@ -34,6 +34,7 @@ pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
+use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep, QueueDefinition,
@@ -358,6 +359,9 @@ impl QueueSet {
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
         let NewTemporary { name, alias, creator, user } = new;
         let reserved = match &alias {
+            Some(alias) if topology.temporary(&name).is_some_and(|id| self.get(id).is_some()) => {
+                Err(Error::new(ErrorKind::Locked, format!("the temporary destination {alias:?} exists")))
+            }
             Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
             _ => Ok(()),
         };
@@ -452,8 +456,14 @@ impl QueueSet {
             }
             Request::CloseProducer { from } => self.backpressure.close_producer(cx, &mut self.driver, id, from),
             Request::WithholdCommit(answer) => {
-                self.backpressure.overflows.withhold_commit(cx, &mut self.driver.slots, id, answer)
+                self.backpressure.overflows.withhold(cx, &mut self.driver.slots, id, overflow::Withheld::Commit(answer))
             }
+            Request::AwaitCapacity(to) => self.backpressure.overflows.withhold(
+                cx,
+                &mut self.driver.slots,
+                id,
+                overflow::Withheld::Confirm(to.link, to.tag),
+            ),
             Request::PauseIfExhausted(link) => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     let queue = &self.driver.slots[slot];

@@ -38,7 +38,7 @@ pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnL
 
 use crate::error::Error;
 use crate::io::{Effect, Endpoint, Protocol, Security};
-use crate::links::{Broker, Destination, Event, Producer, TxnWork};
+use crate::links::{Broker, Destination, Event, LinkSpec, Producer, TxnWork};
 use crate::mail::{CloseReason, LinkRef, Principal};
 use admission::Admission;
 use heartbeats::Heartbeats;
@@ -65,6 +65,20 @@ impl Peer {
     pub(crate) fn link_to<'a>(&self, address: Option<&'a str>, link_name: String) -> Destination<'a> {
         let (client_id, peer) = (self.client_id.clone(), self.address.clone());
         Destination { address, bare_is_topic: false, client_id, link_name: link_name.into(), peer }
+    }
+
+    /// Begins to open a link that has no name in its protocol. `client_id` replaces the peer's own.
+    pub(crate) fn open_link(
+        &self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        address: Option<&str>,
+        client_id: Option<String>,
+        spec: LinkSpec,
+    ) -> Result<(), Error> {
+        let mut destination = self.link_to(address, link.id().to_string());
+        destination.client_id = client_id.map_or(destination.client_id, Into::into);
+        broker.open_link(link, &self.user, destination, spec)
     }
 }
 
@@ -194,6 +208,15 @@ impl Session {
             began_ms: now_ms,
             uses_credit,
         }
+    }
+
+    /// Returns a session for a socket whose first bytes call for a protocol like STOMP, and whether that is encrypted.
+    pub(crate) fn restart_without_credit(&self, broker: &Broker<'_>) -> (Session, bool) {
+        let packhorse_access::Channel { ref peer, loopback, encrypted, ref identity } = self.login.channel;
+        let endpoint = Endpoint { peer: peer.to_string(), local: String::new(), loopback };
+        let security =
+            Security { encrypted, identity: identity.clone(), protocol: Protocol::Stomp, ..Security::default() };
+        (Session::new(broker, self.peer.origin, &endpoint, &security, self.login.secret), encrypted)
     }
 
     pub(crate) fn on_received(&mut self, broker: &Broker<'_>) {

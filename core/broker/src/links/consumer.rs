@@ -46,6 +46,8 @@ pub(crate) enum Control<'a> {
     EndHalt,
     /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
     RetainOnRollback,
+    /// See [`Input::MarkExactly`].
+    MarkExactly,
     /// The transaction of a retained delivery has committed.
     Committed(DeliveryId),
     /// The client has given a delivery to its application again.
@@ -169,6 +171,7 @@ impl Consumer {
             Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
             Control::EndHalt => self.halted = false,
             Control::RetainOnRollback => self.tell_queue(broker, Input::Retain { consumer: self.id }),
+            Control::MarkExactly => self.tell_queue(broker, Input::MarkExactly { consumer: self.id }),
             Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
             Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
                 self.tell_queue(broker, Input::Redelivered { key })

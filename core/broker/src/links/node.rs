@@ -2,7 +2,9 @@
 
 use super::Broker;
 use crate::error::Error;
-use crate::mail::{Binding, LinkRef, SubscriptionKey};
+use crate::mail::{Binding, LinkRef, Principal, SubscriptionKey};
+use packhorse_access::Right;
+use packhorse_model::{QueueName, Temporary};
 use std::sync::Arc;
 
 pub(crate) enum NodeQuery<'a> {
@@ -27,7 +29,56 @@ pub(crate) struct FoundNode {
     pub(crate) missing: Option<Error>,
 }
 
+/// What exists under a name.
+#[derive(Default)]
+pub(crate) struct Existing<'a> {
+    /// A temporary destination counts unless it is known to have ended.
+    pub(crate) is_queue: bool,
+    pub(crate) is_topic: bool,
+    pub(crate) auto_creates: bool,
+    /// It is a temporary destination of this node.
+    pub(crate) is_here: bool,
+    /// The creator's name for it, if it is a temporary destination of the asking user on any node.
+    pub(crate) own_alias: Option<&'a str>,
+    /// An error if the user may not receive from its topic.
+    pub(crate) subscription: Option<Result<Arc<Binding>, Error>>,
+}
+
 impl Broker<'_> {
+    /// Looks up a name, and a durable subscription.
+    pub(crate) fn find_existing(
+        &self,
+        user: &Principal,
+        name: &str,
+        subscription: Option<&SubscriptionKey>,
+    ) -> Existing<'_> {
+        let (addresses, directory) = (self.addresses(), self.topology.directory());
+        if let Some(Temporary { is_topic, .. }) = Temporary::parse(name)
+            && let Ok(name) = QueueName::new(name)
+        {
+            let is_here = self.topology.temporary(&name).is_some() || self.links.temporaries.has_owner(&name);
+            let exists = is_here || !addresses.has_temporary_ended(&name);
+            let own = addresses.locate_temporary(&name).filter(|it| it.creator.as_ref() == user.user());
+            return Existing {
+                is_queue: exists && !is_topic,
+                is_topic: exists && is_topic,
+                is_here,
+                own_alias: own.map(|it| &*it.alias),
+                ..Existing::default()
+            };
+        }
+        let binding =
+            subscription.and_then(|key| self.topology.subscriptions().by_key(key)).map(|(_, binding)| binding);
+        Existing {
+            is_queue: directory.by_name(name).is_some(),
+            is_topic: directory.topic(name).is_some(),
+            auto_creates: self.topology.address_policy(&self.cx.config, name).auto_create,
+            subscription: binding
+                .map(|it| addresses.authorize(user, Right::Receive, it.topic.as_name()).map(|()| it.clone())),
+            ..Existing::default()
+        }
+    }
+
     pub(crate) fn find_node(&mut self, query: NodeQuery<'_>) -> FoundNode {
         match query {
             NodeQuery::Address { address, bare_is_topic } => {

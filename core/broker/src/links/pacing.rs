@@ -2,12 +2,15 @@
 //!
 //! A pause belongs to the connection, because many clients open a new producer for every message.
 
+use super::relay::Recipient;
 use super::{Broker, Publish, TxnWork};
 use crate::command::Blocked;
 use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
-use crate::mail::{Answer, Body, LinkRef, LinksMail, Pause, ProducerSignal, QueuesMail, Request, TxnAnswer, TxnHandle};
+use crate::mail::{
+    Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, QueuesMail, Receipt, Request, TxnAnswer, TxnHandle,
+};
 use crate::topology::Route;
 use packhorse_model::{ConnectionId, ShardId, SortedMap};
 use std::ops::RangeInclusive;
@@ -52,6 +55,15 @@ impl Pauses {
 }
 
 impl TxnWork {
+    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not full.
+    pub(crate) fn await_capacity(&mut self, broker: &mut Broker<'_>, address: &str, receipt: Receipt) -> bool {
+        let found = broker.addresses().find_recipient(&self.user, address, false);
+        let Ok(Recipient::Found(Route { queue, limited: true, .. })) = found else { return false };
+        self.may_be_blocked = true;
+        broker.request(queue, Request::AwaitCapacity(receipt));
+        true
+    }
+
     /// Forgets the pauses of a closed connection, and tells the queues that may withhold its answers.
     pub(super) fn end_pacing(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
         broker.links.pauses.0.extract_if(all_of(connection), |_, _| true).for_each(drop);
@@ -112,7 +124,7 @@ impl Broker<'_> {
     /// Accounts for a message without credit that is about to go to its queue.
     pub(super) fn pace(&mut self, from: LinkRef, route: Route, txns: &mut TxnWork, message: &Publish<'_>) {
         txns.may_be_blocked |= route.limited;
-        if let Some(handle) = message.txn.filter(|_| route.limited) {
+        if let Some(handle) = message.txn.filter(|_| route.limited && message.pacing != Pacing::Windowed) {
             txns.note_limited(handle, route.queue);
             if message.pacing.is_unrefusable() {
                 self.request(route.queue, Request::PauseIfExhausted(from));

@@ -36,6 +36,10 @@ impl Temporaries {
         self.owners.insert(name, link.connection);
     }
 
+    pub(super) fn has_owner(&self, name: &QueueName) -> bool {
+        self.owners.contains_key(name)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_creator.len().max(self.owners.len()) + self.questions.len() + self.feeds.len()
     }

@@ -26,6 +26,8 @@ pub(crate) enum Request {
     },
     /// Passes the answer to a commit on when the queue has capacity for what it holds now.
     WithholdCommit(Box<TxnAnswer>),
+    /// Answered by `Confirmed` when the queue is not full.
+    AwaitCapacity(Receipt),
     /// Pauses the link's connection if the overflow allowance is used up. A staged message does not name its link.
     PauseIfExhausted(LinkRef),
     /// Answered by `Subscribed` or `Ended`.
@@ -125,6 +127,9 @@ pub(crate) enum Pacing {
     /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms would use that up, so
     /// they begin only at half of the overflow allowance.
     Bridged,
+    /// As `Refusable`, for a client that waits for [`Request::AwaitCapacity`] and times out on a withheld answer. Its confirms are
+    /// withheld only from half of the overflow allowance, and its commits never.
+    Windowed,
 }
 
 impl Pacing {

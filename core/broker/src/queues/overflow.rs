@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 const MIN_BYTES: u64 = 256;
 
 #[derive(Debug)]
-enum Withheld {
+pub(super) enum Withheld {
     Confirm(LinkRef, u64),
     Commit(Box<TxnAnswer>),
 }
@@ -130,7 +130,7 @@ impl Overflows {
             }
         }
         if let Completion::Enqueue { from, confirm } = &mut message.completion
-            && (message.pacing != Pacing::Bridged || used >= allowance / 2)
+            && (!matches!(message.pacing, Pacing::Bridged | Pacing::Windowed) || used >= allowance / 2)
             && let Some(tag) = confirm.take()
         {
             overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
@@ -155,12 +155,12 @@ impl Overflows {
         }
     }
 
-    pub(super) fn withhold_commit(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, answer: Box<TxnAnswer>) {
+    pub(super) fn withhold(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, answer: Withheld) {
         let Some(slot) = slots.find(id).filter(|slot| blocks(&slots[*slot])) else {
-            return cx.outbox.answer_txn(*answer);
+            return answer.release(cx);
         };
         let overflow = self.queues.get_or_default(slot);
-        overflow.withheld.push_back((overflow.total, Withheld::Commit(answer)));
+        overflow.withheld.push_back((overflow.total, answer));
         slots.wake(slot);
     }
 

@@ -107,7 +107,7 @@ impl Publisher<'_> {
     fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         let queue = &self.driver.slots[slot];
         let (id, is_full) = (queue.id(), blocks(queue));
-        if message.pacing == Pacing::Refusable
+        if matches!(message.pacing, Pacing::Refusable | Pacing::Windowed)
             && queue.on_full() == OnFull::Block
             && queue.never_fits(message.payload.length())
         {

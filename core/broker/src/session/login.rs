@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) struct Login {
     connection: ConnectionId,
     pub(super) channel: Channel,
-    secret: u64,
+    pub(super) secret: u64,
     state: State,
 }
 

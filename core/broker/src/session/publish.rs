@@ -65,7 +65,9 @@ impl Session {
         let payload = match body {
             Body::Small(payload) => payload,
             Body::Large(front, rest) => {
-                self.upload(broker, from, Upload::Append(Bytes::copy_from_slice(front)))?;
+                if !front.is_empty() {
+                    self.upload(broker, from, Upload::Append(Bytes::copy_from_slice(front)))?;
+                }
                 self.upload(broker, from, Upload::Append(rest))?;
                 broker.finish_large(from)
             }

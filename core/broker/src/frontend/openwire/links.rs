@@ -5,7 +5,7 @@ use super::members::Member;
 use super::{Connection, Key};
 use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Control, Destination, LinkSpec, Operation, Producer};
+use crate::links::{Broker, Control, LinkSpec, Operation, Producer};
 use crate::mail::{CloseReason, LinkRef, Receipt};
 use crate::session::{Link, Pump};
 use packhorse_model::SortedMap;
@@ -97,14 +97,7 @@ impl Connection {
             let adopt = Operation::AdoptTemporary { name: member.temporary_name(broker), alias: alias.clone() };
             broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, adopt)?;
         }
-        let node = Destination {
-            address: address.as_deref(),
-            bare_is_topic: false,
-            client_id: self.session.peer.client_id.clone(),
-            link_name: link.id().to_string().into(),
-            peer: self.session.peer.address.clone(),
-        };
-        let begun = broker.open_link(link, &self.session.peer.user, node, spec);
+        let begun = self.session.peer.open_link(broker, link, address.as_deref(), None, spec);
         begun.inspect_err(|_| self.cancel_opening(broker, link.generation))?;
         let tag = for_command.then(|| self.replies.tag());
         self.links.opening.insert(link.generation, Opening { owner, member, tag });
