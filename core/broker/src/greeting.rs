@@ -77,7 +77,7 @@ impl Greeting {
             Greeting::Amqp010 => ("AMQP 0-10", "Packhorse does not support it, so use an AMQP 1.0 client"),
             Greeting::ArtemisCore => (
                 "Artemis Core",
-                "Packhorse does not support it, so use Qpid JMS (AMQP 1.0) or activemq-client (OpenWire)",
+                "use an Artemis client from 2.19 on with the port of openwire.listen, or with TLS that of openwire.listen_tls",
             ),
             Greeting::Mqtt => ("MQTT", "Packhorse does not support it, so use a STOMP or AMQP 1.0 client"),
             Greeting::Tls => ("TLS", "turn TLS off in the client, or connect to a port of a listen_tls setting"),

@@ -11,7 +11,7 @@ use std::net::TcpStream;
 
 /// The first bytes of a client, the name of its protocol, and part of the advice.
 const CLIENTS: [(&[u8], &str, &str); 9] = [
-    (b"ARTEMIS", "Artemis Core", "Qpid JMS"),
+    (b"HORNETQ", "Artemis Core", "an Artemis client from 2.19 on"),
     (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "MQTT", "STOMP or AMQP 1.0"),
     (b"AMQP\0\0\x09\x01", "AMQP 0-9-1", "use an AMQP 1.0"),
     (b"AMQP\x03\x01\0\0", "AMQP 1.0", "amqp.listen"),

@@ -1,6 +1,7 @@
 //! Front ends, which translate between a protocol and the link layer. The shard sees only [`Frontend`].
 
 mod amqp10;
+mod artemis;
 mod names;
 mod openwire;
 mod stomp;
@@ -41,6 +42,7 @@ pub(crate) enum Frontend {
     Amqp10(Box<amqp10::Connection>),
     OpenWire(Box<openwire::Connection>),
     Stomp(Box<stomp::Connection>),
+    Core(Box<artemis::Connection>),
     #[cfg(test)]
     Test(Box<test::Connection>),
 }
@@ -51,6 +53,7 @@ macro_rules! dispatch {
             Frontend::Amqp10($connection) => $call,
             Frontend::OpenWire($connection) => $call,
             Frontend::Stomp($connection) => $call,
+            Frontend::Core($connection) => $call,
             #[cfg(test)]
             Frontend::Test($connection) => $call,
         }
@@ -64,6 +67,7 @@ macro_rules! session_of {
             Frontend::Amqp10(connection) => $($borrow)+ connection.session,
             Frontend::OpenWire(connection) => $($borrow)+ connection.session,
             Frontend::Stomp(connection) => $($borrow)+ connection.channel.session,
+            Frontend::Core(connection) => $($borrow)+ connection.shared.session,
             #[cfg(test)]
             Frontend::Test(connection) => $($borrow)+ connection.session,
         }
@@ -83,7 +87,8 @@ impl Frontend {
         let output = |separates_frames| Output::with_limit(broker.env().config.max_output_bytes, separates_frames);
         match security.protocol {
             Protocol::OpenWire => {
-                let connection = openwire::Connection::new(session, output(false), &endpoint, security.encrypted);
+                let connection =
+                    openwire::Connection::new(broker, session, output(false), &endpoint, security.encrypted);
                 Frontend::OpenWire(Box::new(connection))
             }
             Protocol::Stomp => {
@@ -127,13 +132,31 @@ impl Frontend {
     }
 
     /// Looks at a client's first bytes before they are received, and refuses another protocol by name.
+    ///
+    /// The listeners of OpenWire and AMQP also serve Core, so that any advertised address suits a client that fails over.
     #[cold]
     pub(crate) fn check_greeting(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        let may_be_core = match self {
+            Frontend::OpenWire(_) => true,
+            Frontend::Amqp10(connection) => bytes.len() > 1 && !connection.is_dialed(),
+            _ => false,
+        };
+        if may_be_core && !bytes.is_empty() && bytes.iter().zip(packhorse_artemis::HANDSHAKE).all(|(a, b)| a == b) {
+            let (session, is_encrypted) = self.session().restart_without_credit(broker);
+            let (output, seed) = (
+                Output::with_limit(broker.env().config.max_output_bytes, false),
+                u128::from_be_bytes(broker.nonce()) as u64,
+            );
+            *self = Frontend::Core(Box::new(artemis::Connection::new(session, output, is_encrypted, seed)));
+        } else if let Frontend::OpenWire(connection) = self {
+            connection.send_offer();
+        }
         let Some(greeting) = Greeting::detect(bytes) else { return };
         match (self, greeting) {
             (Frontend::Amqp10(_), Greeting::Served(Protocol::Amqp10))
             | (Frontend::OpenWire(_), Greeting::Served(Protocol::OpenWire))
-            | (Frontend::Stomp(_), Greeting::Served(Protocol::Stomp)) => {}
+            | (Frontend::Stomp(_), Greeting::Served(Protocol::Stomp))
+            | (Frontend::Core(_), _) => {}
             (Frontend::Amqp10(connection), _) => connection.expect_foreign(greeting),
             (Frontend::OpenWire(connection), _) => {
                 connection.fail(broker, &Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire")));
@@ -168,6 +191,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.tick(broker),
             Frontend::OpenWire(connection) => connection.tick(broker),
+            Frontend::Core(connection) => connection.tick(broker),
             _ => {}
         }
     }
@@ -183,6 +207,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => (Some(connection.output()), &[][..]),
             Frontend::OpenWire(connection) => (None, connection.output.buffer.unwritten()),
             Frontend::Stomp(connection) => (None, connection.channel.output.unwritten()),
+            Frontend::Core(connection) => (None, connection.shared.output.unwritten()),
             #[cfg(test)]
             Frontend::Test(connection) => (None, connection.output()),
         };
@@ -199,6 +224,7 @@ impl Frontend {
                 has_made_space
             }
             Frontend::Stomp(connection) => connection.channel.output.consume(count),
+            Frontend::Core(connection) => connection.shared.output.consume(count),
             #[cfg(test)]
             Frontend::Test(connection) => connection.written(broker, count),
         }
@@ -221,6 +247,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => ("amqp-1.0", connection.list_parts(kind)),
             Frontend::OpenWire(connection) => ("openwire", connection.parts(kind)),
             Frontend::Stomp(connection) => ("stomp", connection.channel.list_parts(kind)),
+            Frontend::Core(connection) => ("core", connection.parts(kind)),
             #[cfg(test)]
             Frontend::Test(_) => ("test", Vec::new()),
         };
@@ -232,6 +259,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
+            Frontend::Core(connection) => connection.dismiss(broker, number, reason),
             // STOMP cannot tell a client that one subscription has ended.
             Frontend::Stomp(connection) => connection.channel.fail_channel(broker, CloseReason::Stolen, reason),
             #[cfg(test)]
@@ -243,6 +271,7 @@ impl Frontend {
         let own = match self {
             Frontend::Amqp10(connection) => connection.report(),
             Frontend::OpenWire(connection) => connection.report(),
+            Frontend::Core(connection) => connection.report(),
             Frontend::Stomp(connection) => {
                 Report { sessions: 0, links: connection.channel.count_links(), transactions: 0 }
             }
@@ -256,6 +285,10 @@ impl Frontend {
     pub(crate) fn shrink(&mut self) {
         match self {
             Frontend::Amqp10(connection) => connection.shrink(),
+            Frontend::Core(connection) => {
+                connection.shared.output.free_spare();
+                connection.shrink();
+            }
             Frontend::OpenWire(connection) => {
                 connection.output.buffer.free_spare();
                 connection.shrink();

@@ -135,6 +135,10 @@ impl Connection {
         }
     }
 
+    pub(crate) fn is_dialed(&self) -> bool {
+        self.remote.is_some()
+    }
+
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
         if self.closed {
             return;

@@ -48,6 +48,8 @@ pub(crate) struct Connection {
     pub(super) phase: Phase,
     /// The monotonic time at which a refused or closing connection ends.
     phase_deadline_ms: Option<u64>,
+    /// Set until the broker's wire format is sent.
+    offer_at_ms: Option<u64>,
     pub(crate) session: Session,
     pub(super) client: Client,
     pub(super) input: Input,
@@ -63,14 +65,20 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(session: Session, buffer: session::Output, endpoint: &Endpoint, encrypted: bool) -> Connection {
-        let (origin, mut output) = (session.peer.origin, Output::new(buffer));
-        output.send(negotiation::offer());
+    pub(crate) fn new(
+        broker: &Broker<'_>,
+        session: Session,
+        buffer: session::Output,
+        endpoint: &Endpoint,
+        encrypted: bool,
+    ) -> Connection {
+        let (origin, output) = (session.peer.origin, Output::new(buffer));
         let broker_url = format!("{}://{}", if encrypted { "ssl" } else { "tcp" }, endpoint.local);
         Connection {
             id: origin.connection,
             phase: Phase::Negotiating,
             phase_deadline_ms: None,
+            offer_at_ms: Some(broker.env().mono_ms + negotiation::OFFER_DELAY_MS),
             client: Client { broker_url, ..Client::default() },
             input: Input::default(),
             output,
@@ -149,7 +157,16 @@ impl Connection {
         }
     }
 
+    pub(crate) fn send_offer(&mut self) {
+        if self.offer_at_ms.take().is_some() {
+            self.output.send(negotiation::offer());
+        }
+    }
+
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        if self.offer_at_ms.is_some_and(|at_ms| at_ms <= broker.env().mono_ms) {
+            self.send_offer();
+        }
         if self.phase_deadline_ms.take_if(|at_ms| *at_ms <= broker.env().mono_ms).is_some() {
             self.enter(Phase::Closed, None);
         }
@@ -177,7 +194,11 @@ impl Connection {
         let by_broker = (self.is_stalled() && buffered_bytes > STALLED_BYTES).then_some(Pause::Broker);
         // Unread messages alone must not pause: the client's reading thread also writes acks, and would deadlock.
         let by_peer = (self.output.excess() > broker.env().config.max_output_bytes).then_some(Pause::Peer);
-        let deadlines = [self.phase_deadline_ms, self.consumers.deadline_ms(), self.output.deferred.deadline_ms()];
+        let deadlines = [
+            self.phase_deadline_ms.or(self.offer_at_ms),
+            self.consumers.deadline_ms(),
+            self.output.deferred.deadline_ms(),
+        ];
         let turn = Turn {
             has_output: !self.output.buffer.fill().is_empty,
             buffered_bytes,
@@ -218,6 +239,7 @@ impl Connection {
             }
             Closing::Shutdown if self.is_closing() => {}
             Closing::Shutdown => {
+                self.send_offer();
                 self.output.send(Command::ShutdownInfo);
                 self.begin_close(broker, CloseReason::Shutdown);
             }
@@ -246,6 +268,7 @@ impl Connection {
         if !self.is_closing() {
             let level = if error.kind == ErrorKind::Stolen { Level::Info } else { Level::Warn };
             broker.log(level, self.id, format!("connection from {} closed: {}", self.session.peer.address, error.text));
+            self.send_offer();
             self.output.error(self.replies.take_over().command(), error);
             self.begin_close(broker, CloseReason::Stolen);
         }

@@ -8,6 +8,8 @@ use crate::links::Broker;
 use crate::session::Intervals;
 use packhorse_openwire::{BrokerId, BrokerInfo, MIN_VERSION, VERSION, WireFormatInfo};
 
+/// The offer waits this long for the client's first bytes, because a Core client could not read it.
+pub(super) const OFFER_DELAY_MS: u64 = 3_000;
 const MAX_INACTIVITY_MS: i64 = 30_000;
 /// The time that a client has to start its heartbeats.
 const INITIAL_DELAY_MS: u64 = 1_000;

@@ -1,0 +1,436 @@
+//! A channel is one session of the client. It passes each packet and each answer to its owner.
+
+use super::consumers::Consumers;
+use super::destinations::{Declaration, Destinations, filter_of, operate};
+use super::replies::{Confirmations, Replies, Reply};
+use super::sender::{Sender, Sending};
+use super::shared::{Shared, Wait, exception, refusal};
+use super::subscriber::Subscriber;
+use super::transactions::{Transactor, Work};
+use super::{QUEUE_EXISTS, Stop, refuse};
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, Operation, Published, Resumed};
+use crate::mail::{Answer, CloseReason, LinkRef};
+use crate::session::{Link, clip};
+use packhorse_artemis::{ANYCAST, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED, VERSION};
+use packhorse_model::DuplicateId;
+use packhorse_txn::state::Verb;
+
+pub(super) struct Channel {
+    /// Its `link` is the channel's id.
+    pub(super) link: LinkRef,
+    pub(super) replies: Replies,
+    pub(super) sender: Sender,
+    pub(super) consumers: Consumers,
+    pub(super) is_jms: bool,
+    /// It only waits for its last responses.
+    pub(super) is_closed: bool,
+    work: Work,
+    confirmations: Option<Confirmations>,
+    version: i32,
+    /// The queue that the client asked about last.
+    queried: Option<DuplicateId>,
+    /// How the client has acknowledged so far.
+    has_blocking_acks: bool,
+    has_cumulative_acks: bool,
+}
+
+fn declaration(
+    queue: &NewQueue<'_>,
+    routing: i8,
+    max_consumers: i32,
+    purges: bool,
+    attributes: &QueueAttributes<'_>,
+) -> Result<Declaration, Stop> {
+    let attribute = attributes.first_set().or(purges.then_some("purge-on-no-consumers"));
+    if let Some(name) = attribute.or((max_consumers >= 0).then_some("max-consumers")) {
+        return refuse(
+            ErrorKind::NotImplemented,
+            format!("a client cannot set the queue attribute {name}; define the queue at the broker"),
+        );
+    }
+    Ok(Declaration {
+        address: queue.address.to_string(),
+        name: queue.name.to_string(),
+        filter: filter_of(queue.filter),
+        is_anycast: routing == ANYCAST,
+        is_durable: queue.durable,
+        is_temporary: false,
+        is_auto_created: false,
+        is_shared: true,
+        is_restored: false,
+    })
+}
+
+impl Channel {
+    pub(super) fn new(link: LinkRef, new: &NewSession, has_reconnected: bool) -> Channel {
+        Channel {
+            link,
+            replies: Replies::new(link),
+            sender: Sender::default(),
+            consumers: Consumers::new(new.pre_acknowledge),
+            is_jms: false,
+            is_closed: false,
+            work: Work::new(new),
+            confirmations: Confirmations::new(new.confirmation_window, has_reconnected),
+            version: new.version,
+            queried: None,
+            has_blocking_acks: false,
+            has_cumulative_acks: false,
+        }
+    }
+
+    pub(super) fn transactor<'a, 'b>(
+        &'a mut self,
+        broker: &'a mut Broker<'b>,
+        shared: &'a mut Shared,
+        names: &'a Destinations,
+    ) -> Transactor<'a, 'b> {
+        Transactor {
+            broker,
+            shared,
+            names,
+            work: &mut self.work,
+            consumers: &mut self.consumers,
+            replies: &mut self.replies,
+        }
+    }
+
+    /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may be what frees the space.
+    pub(super) fn may_wait_for_credit(&self) -> bool {
+        !self.work.holds_acks() || !self.consumers.all.values().any(|it| it.has_held() || it.has_unacknowledged())
+    }
+
+    fn correlation(&self, packet: &Packet<'_>) -> Option<i64> {
+        if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
+            // `Message.acknowledge` does not wait, and an old client would take the response for that of its next call.
+            return (!self.is_jms || self.work.transacts_sends || self.has_blocking_acks).then_some(UNCORRELATED);
+        }
+        packet.correlation()
+    }
+
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let (id, confirm) = (self.link.link, self.correlation(packet).map(|_| self.replies.receipt().tag));
+        match *packet {
+            Packet::Send { ref message, .. } => {
+                self.sender.open_relay(broker, shared, id, &message.header)?;
+                let txn = self.transactor(broker, shared, names).for_send()?;
+                return self.sender.send_whole(broker, shared, names, message, Sending { confirm, txn });
+            }
+            Packet::SendLarge { ref header } => {
+                self.sender.open_relay(broker, shared, id, header)?;
+                self.sender.begin_large(header);
+            }
+            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => self.sender.add_chunk(broker, bytes),
+            Packet::SendChunk { bytes, .. } => {
+                let txn = self.transactor(broker, shared, names).for_send()?;
+                self.sender.add_chunk(broker, bytes);
+                return self.sender.send_large(broker, shared, names, Sending { confirm, txn });
+            }
+            Packet::Acknowledge { consumer, id, responds } | Packet::AcknowledgeOne { consumer, id, responds } => {
+                let is_cumulative = matches!(packet, Packet::Acknowledge { .. });
+                (self.has_blocking_acks, self.has_cumulative_acks) =
+                    (responds, self.has_cumulative_acks || is_cumulative);
+                let known = self
+                    .consumers
+                    .all
+                    .get_mut(&consumer)
+                    .and_then(|it| it.acknowledge(id, is_cumulative).then_some(it));
+                let Some(subscriber) = known else {
+                    return refuse(
+                        ErrorKind::Locked,
+                        "an acknowledged message had returned to its queue, after a reconnect or a rollback",
+                    );
+                };
+                if !self.work.holds_acks() {
+                    subscriber.release(broker, shared, None, None);
+                    if responds {
+                        return operate(broker, shared, &self.replies, Operation::Barrier);
+                    }
+                }
+            }
+            Packet::ConsumerCredit { consumer, .. }
+            | Packet::ForceDelivery { consumer, .. }
+            | Packet::Expired { consumer, .. } => {
+                let Some(subscriber) = self.consumers.all.get_mut(&consumer) else { return Ok(Reply::DONE) };
+                let mut result = Ok(Reply::DONE);
+                match *packet {
+                    Packet::ConsumerCredit { bytes, .. } => subscriber.add_credit(broker, shared, bytes),
+                    Packet::ForceDelivery { sequence, .. } => subscriber.force(broker, shared, sequence),
+                    Packet::Expired { id, .. } if !subscriber.expire(broker, id) => {
+                        result = shared.retry_after(Wait::Streaming)
+                    }
+                    _ => {}
+                }
+                subscriber.run(broker, shared, names, None);
+                return result;
+            }
+            Packet::CreateConsumer { ref consumer } => {
+                self.consumers.create(broker, shared, names, id, consumer)?;
+                if consumer.responds {
+                    return names.describe_queue(broker, shared, &mut self.replies, &consumer.queue.to_string());
+                }
+            }
+            Packet::CloseConsumer { consumer } => {
+                let Some(subscriber) = self.consumers.all.get(&consumer) else { return Ok(Reply::DONE) };
+                let needs_barrier =
+                    subscriber.pump.consumer.state().has_consumed || subscriber.source.subscription.is_some();
+                if subscriber.has_held() {
+                    self.transactor(broker, shared, names).keep_acks(consumer)?;
+                }
+                self.consumers.discard(broker, shared, names, consumer, CloseReason::Clean);
+                if needs_barrier {
+                    return operate(broker, shared, &self.replies, Operation::Barrier);
+                }
+            }
+            Packet::Start => self.consumers.set_started(broker, shared, names, true),
+            Packet::Stop => self.consumers.set_started(broker, shared, names, false),
+            Packet::Close => {
+                self.shut(broker, shared, names, CloseReason::Clean);
+                return operate(broker, shared, &self.replies, Operation::Barrier);
+            }
+            Packet::Commit { .. } => return self.transactor(broker, shared, names).commit(confirm.is_some()),
+            Packet::Rollback { has_seen_next } => {
+                // With CLIENT_ACKNOWLEDGE, the client has reported all that was seen.
+                let is_reported = self.work.transacts_acks && (self.has_cumulative_acks || self.consumers.has_held());
+                return self.transactor(broker, shared, names).roll_back(has_seen_next && !is_reported);
+            }
+            Packet::Confirmed { .. } => {}
+            _ => return self.run_xa(broker, shared, names, packet),
+        }
+        Ok(Reply::DONE)
+    }
+
+    fn run_xa(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let (xid, verb) = match packet {
+            Packet::XaStart { xid } => (Some(xid), Verb::Start),
+            Packet::XaJoin { xid } => (Some(xid), Verb::Join),
+            Packet::XaResume { xid } => (Some(xid), Verb::Resume),
+            Packet::XaSuspend => (None, Verb::Suspend),
+            Packet::XaEnd { xid, fails } => (Some(xid), if *fails { Verb::Fail } else { Verb::End }),
+            Packet::XaPrepare { xid } => (Some(xid), Verb::Prepare),
+            Packet::XaCommit { xid, is_one_phase } => {
+                (Some(xid), if *is_one_phase { Verb::CommitOnePhase } else { Verb::Commit })
+            }
+            Packet::XaRollback { xid } => (Some(xid), Verb::Rollback),
+            Packet::XaForget { xid } => (Some(xid), Verb::Forget),
+            Packet::XaRecover => return Ok(self.transactor(broker, shared, names).list_prepared()),
+            Packet::XaInterrupted { .. } => {
+                self.transactor(broker, shared, names).interrupt();
+                return Ok(Reply::DONE);
+            }
+            Packet::XaSetTimeout { seconds } => {
+                self.work.timeout_ms = u64::try_from(*seconds).map_or(self.work.timeout_ms, |seconds| seconds * 1000);
+                return Ok(self.replies.give(shared, &Packet::XaTimeoutSet { is_ok: *seconds >= 0 }));
+            }
+            Packet::XaGetTimeout => {
+                let ms = Some(self.work.timeout_ms)
+                    .filter(|ms| *ms > 0)
+                    .unwrap_or(broker.env().config.transactions.branch_timeout_ms);
+                return Ok(self
+                    .replies
+                    .give(shared, &Packet::XaTimeout { seconds: (ms / 1000).try_into().unwrap_or(i32::MAX) }));
+            }
+            _ => return self.run_definition(broker, shared, names, packet),
+        };
+        self.transactor(broker, shared, names).run_xa(xid, verb)
+    }
+
+    fn run_definition(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let replies = &mut self.replies;
+        match *packet {
+            Packet::QueryQueue { name } => {
+                let name = name.to_string();
+                self.queried = Some(DuplicateId::of(name.as_bytes()));
+                names.describe_queue(broker, shared, replies, &name)
+            }
+            Packet::QueryAddress { address } => names.describe_address(broker, shared, replies, &address.to_string()),
+            Packet::DeleteQueue { name } => names.delete(broker, shared, replies, &name.to_string(), self.is_jms),
+            // An anycast address exists with its queue.
+            Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => Ok(Reply::DONE),
+            Packet::CreateAddress { address, .. } => {
+                let address = format!("topic://{address}");
+                operate(
+                    broker,
+                    shared,
+                    replies,
+                    Operation::Create(address.split_once("::").map_or(&*address, |(topic, _)| topic)),
+                )
+            }
+            Packet::CreateQueue {
+                ref queue,
+                temporary,
+                responds,
+                auto_created,
+                routing,
+                max_consumers,
+                purges,
+                ref attributes,
+            } => {
+                let mut new = declaration(queue, routing, max_consumers, purges, attributes)?;
+                (new.is_temporary, new.is_auto_created, new.is_shared, new.is_restored) =
+                    (temporary, auto_created, false, !responds);
+                new.is_durable &= !temporary;
+                // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
+                if temporary && self.is_jms && self.queried == Some(DuplicateId::of(new.name.as_bytes())) {
+                    return refuse(
+                        ErrorKind::NotFound,
+                        format!("the temporary queue \"{}\" has ended", clip(&new.name)),
+                    );
+                }
+                names.declare(broker, shared, replies, new)
+            }
+            Packet::CreateSharedQueue { ref queue, routing, max_consumers, purges, ref attributes, .. } => {
+                let new = declaration(queue, routing, max_consumers.unwrap_or(-1), purges == Some(true), attributes)?;
+                names.declare(broker, shared, replies, new)
+            }
+            _ => refuse(ErrorKind::NotImplemented, format!("the Core packet type {} is not supported", packet.code())),
+        }
+    }
+
+    /// Responds to a packet that has run, whose frame had `size` bytes.
+    pub(super) fn respond(&mut self, shared: &mut Shared, packet: &Packet<'_>, size: usize, reply: Reply) {
+        if let Reply::After(answers) = reply {
+            self.replies.owe(shared, self.correlation(packet), answers);
+        }
+        if let Some(confirmation) = self.confirmations.as_mut().and_then(|it| it.count(packet, size)) {
+            self.replies.give(shared, &confirmation);
+        }
+    }
+
+    #[cold]
+    pub(super) fn on_failure(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+        code: i32,
+        error: &Error,
+    ) -> Reply {
+        if code != QUEUE_EXISTS {
+            shared.warn(broker, error);
+        }
+        match packet {
+            Packet::Send { .. }
+            | Packet::Acknowledge { .. }
+            | Packet::AcknowledgeOne { .. }
+            | Packet::Commit { .. } => self.work.fail(broker, shared, error),
+            Packet::SendLarge { .. } | Packet::SendChunk { .. } => {
+                self.sender.drop_large();
+                self.work.fail(broker, shared, error);
+            }
+            Packet::CloseConsumer { consumer } => self.end_consumer(broker, shared, names, *consumer, error),
+            Packet::CreateConsumer { consumer } if !consumer.responds => {
+                self.end_consumer(broker, shared, names, consumer.id, error)
+            }
+            _ => {}
+        }
+        self.correlation(packet)
+            .map_or(Reply::Given, |correlation| self.replies.give(shared, &exception(code, error, correlation)))
+    }
+
+    /// Closes a consumer that the client has not closed.
+    pub(super) fn end_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        consumer: i64,
+        why: &Error,
+    ) {
+        if self.consumers.all.get(&consumer).is_some_and(Subscriber::has_held) {
+            self.work.fail(broker, shared, why);
+        }
+        self.consumers.discard(broker, shared, names, consumer, CloseReason::Stolen);
+        shared.write(self.link.link, &Packet::ConsumerEnded { consumer });
+    }
+
+    /// An error ends the connection.
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        link: LinkRef,
+        answer: Answer,
+    ) -> Result<(), &'static str> {
+        match answer {
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                // The queue takes back the deliveries of a closed link.
+                if let Some(subscriber) =
+                    self.consumers.id_of(link.generation).and_then(|id| self.consumers.all.get_mut(&id))
+                {
+                    subscriber.run(broker, shared, names, Some(answer));
+                    if subscriber.is_broken() {
+                        return Err("the large message that was being sent is damaged or gone");
+                    }
+                }
+            }
+            Answer::Confirmed { first, last } => (first..=last).for_each(|tag| self.replies.answer(shared, tag)),
+            Answer::Settled { tag } => self.replies.answer(shared, tag),
+            Answer::Rejected { tag, error } => self.replies.answer_with(shared, tag, refusal(&error)),
+            Answer::Halted if let Some(Wait::Halts(count)) = shared.wait => {
+                shared.wait = (count > 1).then(|| Wait::Halts(count - 1))
+            }
+            Answer::Ended(error) if let Some(id) = self.consumers.id_of(link.generation) => {
+                self.end_consumer(broker, shared, names, id, &error)
+            }
+            Answer::Producer(signal)
+                if let Some(relay) = self.sender.relay.as_mut().filter(|it| it.producer_state().link == link) =>
+            {
+                for Resumed { confirm, result, .. } in shared.session.on_signal(broker, relay, signal, 0).0 {
+                    shared.wait = None;
+                    match result {
+                        Published::Pending => {}
+                        Published::Staged(..) => confirm.into_iter().for_each(|tag| self.replies.answer(shared, tag)),
+                        Published::Refused(error) => {
+                            shared.warn(broker, &error);
+                            confirm.into_iter().for_each(|tag| self.replies.answer_with(shared, tag, refusal(&error)));
+                        }
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Rolls back unfinished work and closes all links.
+    pub(super) fn shut(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        reason: CloseReason,
+    ) {
+        self.is_closed = true;
+        if reason == CloseReason::Clean {
+            shared.session.txns.close_control(broker, self.link);
+        }
+        while let Some(&id) = self.consumers.all.keys().next() {
+            self.consumers.discard(broker, shared, names, id, reason);
+        }
+        if let Some(relay) = std::mem::take(&mut self.sender).relay {
+            shared.end_link(broker, Link::Producer(relay), reason);
+        }
+    }
+}

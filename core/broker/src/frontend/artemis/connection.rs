@@ -1,0 +1,372 @@
+//! A Core connection: its input, its channels, and its end.
+
+use super::channel::Channel;
+use super::destinations::Destinations;
+use super::login::Login;
+use super::replies::Reply;
+use super::sender::{Grants, max_encoded_bytes};
+use super::shared::{Shared, Wait, exception, refusal};
+use super::{Stop, refuse};
+use crate::error::{Error, ErrorKind};
+use crate::frontend::Closing;
+use crate::io::Level;
+use crate::links::{Broker, Event, LARGE_FROM_BYTES};
+use crate::mail::{Answer, CloseReason};
+use crate::session::{KEPT_BYTES, Link, Notice, Output, Pause, Session, Status, Turn};
+use bytes::{Buf, BytesMut};
+use packhorse_artemis::{CONTROL_CHANNEL, Frame, HANDSHAKE, PING_CHANNEL, Packet, UNCORRELATED, VERSION};
+use packhorse_model::SortedMap;
+
+/// The limit for a packet before the login. The longest token fits as UTF-16.
+const MAX_LOGIN_BYTES: usize = 72 << 10;
+/// The socket is not read while this much input waits behind a packet.
+const MAX_STALLED_BYTES: usize = 64 << 10;
+/// Nor while waiting responses take this much memory.
+const MAX_REPLY_BYTES: usize = 16 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Handshake,
+    Open,
+    /// The broker is stopping, and the last responses wait for durability.
+    Draining,
+    Closed,
+}
+
+pub(crate) struct Connection {
+    pub(crate) shared: Shared,
+    pub(super) channels: SortedMap<u32, Box<Channel>>,
+    pub(super) names: Destinations,
+    phase: Phase,
+    /// An incomplete packet, or the one that waits and all behind it.
+    unread: BytesMut,
+    login: Login,
+    grants: Grants,
+}
+
+impl Connection {
+    pub(crate) fn new(session: Session, output: Output, is_encrypted: bool, seed: u64) -> Connection {
+        Connection {
+            shared: Shared::new(session, output, seed),
+            channels: SortedMap::new(),
+            names: Destinations::default(),
+            phase: Phase::Handshake,
+            unread: BytesMut::new(),
+            login: Login::new(is_encrypted),
+            grants: Grants::default(),
+        }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Draining | Phase::Closed)
+    }
+
+    /// Takes new input, if any, and runs packets until one must wait.
+    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        // No event ends this wait, so its packet looks again.
+        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.unread.is_empty() {
+            let used = self.run_frames(broker, fresh);
+            self.unread.extend_from_slice(&fresh[used..]);
+        } else {
+            let mut unread = std::mem::take(&mut self.unread);
+            unread.extend_from_slice(fresh);
+            let used = self.run_frames(broker, &unread);
+            unread.advance(used);
+            self.unread = if used > KEPT_BYTES { unread[..].into() } else { unread };
+        }
+        if self.shared.session.peer.is_lost && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login)) {
+            self.shut(broker, CloseReason::Lost);
+        }
+    }
+
+    /// Returns how much of the input is done with.
+    fn run_frames(&mut self, broker: &mut Broker<'_>, input: &[u8]) -> usize {
+        let mut used = 0;
+        if self.phase == Phase::Handshake && input.starts_with(HANDSHAKE) {
+            (self.phase, used) = (Phase::Open, HANDSHAKE.len());
+        } else if self.phase == Phase::Handshake && !HANDSHAKE.starts_with(input) {
+            self.fail(
+                broker,
+                CloseReason::Failed,
+                "the client's first bytes are those of no protocol that this port serves",
+            );
+        }
+        while self.phase == Phase::Open && self.shared.wait.is_none() && used < input.len() {
+            let is_known = self.shared.session.peer.is_authenticated;
+            match Frame::decode(
+                &input[used..],
+                if is_known { max_encoded_bytes(broker) + LARGE_FROM_BYTES } else { MAX_LOGIN_BYTES },
+            ) {
+                Ok(Some(frame)) if self.run_frame(broker, &frame) => {
+                    used += frame.size;
+                    self.shared.drop_opened(broker);
+                }
+                Ok(_) => break,
+                Err(error) => self.fail(broker, CloseReason::Failed, &format!("invalid Core data: {error}")),
+            }
+        }
+        if self.is_closing() { input.len() } else { used }
+    }
+
+    /// Returns false if the packet must run again.
+    fn run_frame(&mut self, broker: &mut Broker<'_>, Frame { channel: id, packet, size }: &Frame<'_>) -> bool {
+        let failure = self.shared.failure.take();
+        if matches!(*id, PING_CHANNEL | CONTROL_CHANNEL) {
+            match failure.map_or_else(|| self.run_control(broker, packet), Err) {
+                Ok(()) => self.login.announce_backup(broker, &mut self.shared),
+                Err(Stop::Again) => return false,
+                Err(Stop::Failed(code, error)) => {
+                    self.shared.warn(broker, &error);
+                    self.shared.write(*id, &exception(code, &error, UNCORRELATED));
+                }
+            }
+            return true;
+        }
+        let Connection { shared, names, login, channels, .. } = self;
+        let Some(channel) = u32::try_from(*id).ok().and_then(|id| channels.get_mut(&id)).filter(|it| !it.is_closed)
+        else {
+            let error = Error::new(ErrorKind::Locked, format!("there is no session on channel {id}"));
+            packet.correlation().into_iter().for_each(|correlation| shared.write(*id, &refusal(&error)(correlation)));
+            return true;
+        };
+        let result = match packet {
+            _ if let Some(failure) = failure => Err(failure),
+            Packet::Metadata { key, value, .. } | Packet::UniqueMetadata { key, value, .. } => {
+                channel.is_jms |= key == "jms-session";
+                login
+                    .on_metadata(broker, shared, (key, value), matches!(packet, Packet::UniqueMetadata { .. }))
+                    .map(|()| Reply::DONE)
+            }
+            &Packet::RequestCredit { bytes, address } => {
+                let link = channel.sender.relay.as_ref().map_or(channel.link, |relay| relay.producer_state().link);
+                if channel.may_wait_for_credit() {
+                    self.grants.request(broker, shared, names, link, address, bytes);
+                } else {
+                    shared.write(*id, &Packet::ProducerCredit { bytes, address });
+                }
+                Ok(Reply::Given)
+            }
+            _ => channel.run(broker, shared, names, packet),
+        };
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(Stop::Again) => return false,
+            Err(Stop::Failed(code, error)) => channel.on_failure(broker, shared, names, packet, code, &error),
+        };
+        channel.respond(shared, packet, *size, reply);
+        if channel.is_closed && channels.values().all(|channel| channel.is_closed) {
+            login.give_up_id(broker, shared);
+        }
+        true
+    }
+
+    fn run_control(&mut self, broker: &mut Broker<'_>, packet: &Packet<'_>) -> Result<(), Stop> {
+        let shared = &mut self.shared;
+        match *packet {
+            Packet::Ping { ttl_ms } => self.login.on_ping(broker, shared, ttl_ms),
+            Packet::SubscribeTopology { is_server: false, version } => self.login.on_subscribe(broker, shared, version),
+            Packet::CheckFailover { .. } => shared.write(CONTROL_CHANNEL, &Packet::FailoverChecked { is_ok: true }),
+            // The client then creates the session and its consumers again.
+            Packet::Reattach { .. } => {
+                shared.has_reconnected = true;
+                shared.write(CONTROL_CHANNEL, &Packet::Reattached { last_confirmed: -1, is_ok: false });
+            }
+            Packet::CreateSession { ref session } => {
+                self.login.check(broker, shared, session)?;
+                let limit = broker.env().config.max_sessions;
+                if self.channels.len() >= limit as usize {
+                    return refuse(
+                        ErrorKind::Limit,
+                        format!("a connection may have {limit} sessions (limits.max_sessions)"),
+                    );
+                }
+                let Some(id) =
+                    u32::try_from(session.channel).ok().filter(|id| *id > 1 && !self.channels.contains_key(id))
+                else {
+                    return refuse(
+                        ErrorKind::Invalid,
+                        format!("channel {} cannot take a new session", session.channel),
+                    );
+                };
+                self.channels
+                    .insert(id, Box::new(Channel::new(shared.draw_link(id)?, session, shared.has_reconnected)));
+                shared.write(CONTROL_CHANNEL, &Packet::SessionCreated { version: session.version.min(VERSION) });
+            }
+            Packet::Disconnect { .. } => {}
+            _ => {
+                let text = format!(
+                    "the Core packet type {} is not supported, nor are Artemis clusters, replication and federation",
+                    packet.code()
+                );
+                return refuse(ErrorKind::NotImplemented, text);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+        let (shared, names) = (&mut self.shared, &mut self.names);
+        let was_waiting = shared.wait.is_some();
+        match event {
+            Event::Link(_, Answer::Confirmed { first: first @ Grants::FIRST_TAG.., last }) => {
+                (first..=last).for_each(|tag| self.grants.on_capacity(shared, tag));
+            }
+            Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
+                (shared.failure, shared.wait) = (Some(error.into()), None);
+            }
+            Event::Link(link, answer) if let Some(channel) = self.channels.get_mut(&link.link) => {
+                if let Err(why) = channel.handle(broker, shared, names, link, answer) {
+                    self.fail(broker, CloseReason::Stolen, why);
+                }
+            }
+            Event::Transaction(answer) => {
+                if let (_, Some((asker, response))) = shared.session.txns.on_txn_answer(broker, answer)
+                    && let Some(channel) = self.channels.get_mut(&asker.link.link).filter(|it| it.link == asker.link)
+                {
+                    channel.transactor(broker, shared, names).on_response(asker.tag, response);
+                }
+            }
+            Event::ProducerOpened { producer, .. } => {
+                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
+            }
+            Event::ConsumerOpened(consumer) => {
+                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
+            }
+            _ => {}
+        }
+        if was_waiting {
+            self.receive(broker, &[]);
+        }
+    }
+
+    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        if self.is_closing() {
+            return;
+        }
+        let (shared, login) = (&mut self.shared, &mut self.login);
+        let result = match notice {
+            Notice::Login(step) => login.advance(broker, shared, step),
+            Notice::ClientIdGranted => Ok(()),
+            Notice::ClientIdInUse => login.on_claim_refused(broker, shared, Login::in_use(shared)),
+            Notice::ClientIdUnavailable(error) if shared.wait == Some(Wait::ClientId) => {
+                login.on_claim_refused(broker, shared, error.into())
+            }
+            Notice::HeartbeatDue => {
+                login.announce_backup(broker, shared);
+                return shared.write(PING_CHANNEL, &Packet::Ping { ttl_ms: login.ttl_ms().cast_signed() });
+            }
+            Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
+                return self.fail(broker, CloseReason::Stolen, &error.text);
+            }
+            Notice::Evicted => {
+                return self.fail(broker, CloseReason::Stolen, "a newer connection took over the client id");
+            }
+            Notice::LoginTimeout => {
+                let text = format!(
+                    "no session was created within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                );
+                return self.fail(broker, CloseReason::Lost, &text);
+            }
+            Notice::IdleTimeout => {
+                let text = format!("idle timeout: nothing received for {} ms", login.ttl_ms());
+                return self.fail(broker, CloseReason::Lost, &text);
+            }
+        };
+        if !matches!(result, Err(Stop::Again)) {
+            (shared.failure, shared.wait) = (result.err(), None);
+            self.receive(broker, &[]);
+        }
+    }
+
+    /// The protocol has no packet that tells the client why its connection closes.
+    pub(super) fn fail(&mut self, broker: &mut Broker<'_>, reason: CloseReason, why: &str) {
+        let peer = &self.shared.session.peer;
+        broker.log(Level::Warn, peer.origin.connection, format!("Core connection from {} closed: {why}", peer.address));
+        self.shut(broker, reason);
+    }
+
+    fn shut(&mut self, broker: &mut Broker<'_>, mut reason: CloseReason) {
+        // A client that reconnects has survived its earlier deliveries, so they use no attempt.
+        if reason == CloseReason::Lost && self.shared.has_reconnected {
+            reason = CloseReason::Stolen;
+        }
+        self.phase = if reason == CloseReason::Shutdown && self.phase != Phase::Closed {
+            Phase::Draining
+        } else {
+            Phase::Closed
+        };
+        self.shared.wait = None;
+        self.shared.drop_opened(broker);
+        self.channels.values_mut().for_each(|channel| channel.shut(broker, &mut self.shared, &mut self.names, reason));
+        self.names.close_all(broker, &mut self.shared);
+        self.shared.session.log_out(broker);
+    }
+
+    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        let Closing::Lost(how) = why else { return self.shut(broker, CloseReason::Shutdown) };
+        let (peer, level) =
+            (&self.shared.session.peer, if self.channels.is_empty() { Level::Debug } else { Level::Info });
+        broker.log(level, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+        self.receive(broker, &[]);
+    }
+
+    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        if self
+            .shared
+            .wait
+            .take_if(|wait| matches!(*wait, Wait::Until(at_ms) if at_ms <= broker.env().mono_ms))
+            .is_some()
+        {
+            self.receive(broker, &[]);
+        }
+    }
+
+    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        let shared = &mut self.shared;
+        if shared.output.fill().has_space {
+            shared.excess_bytes = 0;
+        }
+        while let Some((channel, id)) = shared.turns.pop_front_if(|_| shared.output.fill().has_space) {
+            if let Some(subscriber) =
+                self.channels.get_mut(&channel).and_then(|channel| channel.consumers.all.get_mut(&id))
+            {
+                subscriber.awaits_turn = false;
+                subscriber.run(broker, shared, &self.names, None);
+            }
+        }
+        let (mut buffered_bytes, mut reply_bytes) = (self.unread.len(), 0);
+        self.channels.retain(|_, channel| {
+            buffered_bytes += channel.sender.buffered_bytes();
+            reply_bytes += channel.replies.waiting_bytes();
+            !channel.is_closed || channel.replies.waiting_bytes() > 0
+        });
+        let is_stalled =
+            shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES || reply_bytes > MAX_REPLY_BYTES;
+        let by_peer = (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let limit = 2 * crate::content::MAX_WHOLE_BYTES as usize;
+        if buffered_bytes > limit && !self.is_closing() {
+            self.fail(
+                broker,
+                CloseReason::Stolen,
+                &format!("unfinished messages must have at most {limit} bytes, got {buffered_bytes}"),
+            );
+        }
+        let turn = Turn {
+            has_output: !self.shared.output.fill().is_empty,
+            buffered_bytes,
+            pause: by_peer.or(is_stalled.then_some(Pause::Broker)),
+            deadline_ms: if let Some(Wait::Until(at_ms)) = self.shared.wait { Some(at_ms) } else { None },
+            is_finished: self.phase == Phase::Closed || self.phase == Phase::Draining && reply_bytes == 0,
+        };
+        self.shared.session.end_turn(broker, turn)
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        (self.shared.buffers, self.shared.content) = Default::default();
+        if self.unread.is_empty() {
+            self.unread = BytesMut::new();
+        }
+    }
+}

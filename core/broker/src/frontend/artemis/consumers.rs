@@ -1,0 +1,146 @@
+//! The consumers of one channel, which start, stop and roll back together.
+
+use super::destinations::{Destinations, filter_of};
+use super::shared::{Shared, Wait};
+use super::subscriber::Subscriber;
+use super::{Stop, refuse};
+use crate::error::ErrorKind;
+use crate::links::{Broker, Control};
+use crate::mail::{CloseReason, LinkRef};
+use crate::session::Link;
+use packhorse_artemis::NewConsumer;
+use packhorse_model::SortedMap;
+
+#[derive(Default)]
+pub(super) struct Consumers {
+    /// By the client's ids.
+    pub(super) all: SortedMap<i64, Subscriber>,
+    /// Those ids, by the generations of the links.
+    ids: SortedMap<u32, i64>,
+    is_started: bool,
+    pre_acknowledges: bool,
+}
+
+impl Consumers {
+    pub(super) fn new(pre_acknowledges: bool) -> Consumers {
+        Consumers { pre_acknowledges, ..Consumers::default() }
+    }
+
+    pub(super) fn id_of(&self, generation: u32) -> Option<i64> {
+        self.ids.get(&generation).copied()
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        self.all.values().any(Subscriber::has_held)
+    }
+
+    pub(super) fn create(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        channel: u32,
+        new: &NewConsumer<'_>,
+    ) -> Result<(), Stop> {
+        if self.all.contains_key(&new.id) {
+            return refuse(ErrorKind::Locked, format!("the session already has a consumer {}", new.id));
+        }
+        let source = names.require(broker, shared, &new.queue.to_string())?;
+        let Some(Link::Consumer(pump)) = shared.opened.take() else {
+            let (link, address) = (shared.draw_link(channel)?, names.address_of(broker, shared, &source));
+            let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
+            return shared.begin_open(broker, link, Some(&address), None, spec);
+        };
+        names.on_consumer_opened(broker, shared, &source);
+        self.ids.insert(pump.consumer.state().link.generation, new.id);
+        let mut subscriber = Subscriber::new(pump, source, new.id, self.pre_acknowledges);
+        subscriber.set_stopped(!self.is_started);
+        self.all.insert(new.id, subscriber);
+        Ok(())
+    }
+
+    pub(super) fn discard(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        id: i64,
+        reason: CloseReason,
+    ) {
+        let Some(mut subscriber) = self.all.remove(&id) else { return };
+        let link = subscriber.pump.consumer.state().link;
+        if subscriber.awaits_turn {
+            shared.turns.retain(|turn| *turn != (link.link, id));
+        }
+        self.ids.remove(&link.generation);
+        names.on_consumer_closed(&subscriber.source);
+        if reason == CloseReason::Clean {
+            subscriber.settle_deferred(broker, shared);
+        }
+        let reason = if reason == CloseReason::Clean && subscriber.has_held() { CloseReason::Stolen } else { reason };
+        shared.end_link(broker, Link::Consumer(subscriber.pump), reason);
+    }
+
+    pub(super) fn set_started(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+        is_started: bool,
+    ) {
+        self.is_started = is_started;
+        for subscriber in self.all.values_mut() {
+            subscriber.set_stopped(!is_started);
+            if is_started {
+                subscriber.pump.control_consumer(broker, Control::EndHalt);
+            }
+            subscriber.run(broker, shared, names, None);
+        }
+    }
+
+    /// Completes when no delivery is on its way from a queue.
+    pub(super) fn halt(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        answer_to: LinkRef,
+    ) -> Result<(), Stop> {
+        let mut count = 0;
+        for subscriber in self.all.values_mut().filter(|it| !it.browses() && !it.pump.consumer.state().is_halted) {
+            subscriber.pump.control_consumer(broker, Control::Halt(answer_to));
+            count += 1;
+        }
+        if count == 0 { Ok(()) } else { shared.retry_after(Wait::Halts(count)) }
+    }
+
+    /// Completes when all acknowledged messages are written to their end.
+    pub(super) fn finish_streams(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) -> Result<(), Stop> {
+        for subscriber in self.all.values_mut() {
+            if subscriber.hurry() {
+                subscriber.run(broker, shared, names, None);
+                return shared.retry_after(Wait::Streaming);
+            }
+        }
+        Ok(())
+    }
+
+    /// The application has failed on a message that the client has not acknowledged. The packet does not say whose it is.
+    pub(super) fn mark_next_seen(&mut self) {
+        let is_guess = self.all.values().filter(|it| it.has_unacknowledged()).count() > 1;
+        self.all.values_mut().for_each(|subscriber| subscriber.mark_next_seen(is_guess));
+    }
+
+    /// Follows [`Consumers::halt`].
+    pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, names: &Destinations) {
+        self.all
+            .values_mut()
+            .filter(|it| !it.browses())
+            .for_each(|subscriber| subscriber.take_back_all(broker, shared));
+        self.set_started(broker, shared, names, self.is_started);
+    }
+}

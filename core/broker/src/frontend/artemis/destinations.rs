@@ -1,0 +1,514 @@
+//! Maps Core's addresses and queues to queues, topics and subscriptions.
+//!
+//! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared subscription.
+
+use super::replies::{Replies, Reply};
+use super::shared::{Shared, Wait};
+use super::{INVALID_FILTER, QUEUE_EXISTS, Stop, refuse};
+use crate::content::artemis::{parse_uuid, temporary_name};
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, ConsumerSpec, Existing, LinkSpec, Operation, TopicSpec};
+use crate::mail::{ClientKey, CloseReason, Principal, Subscription, SubscriptionKey};
+use crate::session::{Link, clip};
+use packhorse_artemis::{ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text};
+use packhorse_model::{Outcome, QueueName, SortedMap, Temporary};
+use packhorse_queue::ConsumerOptions;
+use packhorse_selector::Selector;
+
+/// The JMS client creates a temporary topic as a queue with this filter.
+const NO_MESSAGES: &str = "_AMQX=-1";
+/// How a client that has reconnected waits for its old connection's temporary destinations to end.
+const RETRY_MS: u64 = 20;
+const MAX_RETRIES: u32 = 250;
+const UUID_BYTES: usize = 36;
+
+/// What a Core queue stands for.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) name: String,
+    /// The queue or topic, under the client's name for it.
+    pub(super) address: String,
+    pub(super) subscription: Option<SubscriptionKey>,
+    filter: Filter,
+    is_temporary: bool,
+}
+
+/// A request for a queue.
+pub(super) struct Declaration {
+    pub(super) address: String,
+    pub(super) name: String,
+    pub(super) filter: Filter,
+    pub(super) is_anycast: bool,
+    pub(super) is_durable: bool,
+    pub(super) is_temporary: bool,
+    pub(super) is_auto_created: bool,
+    /// It may replace an unused subscription, as JMS requires.
+    pub(super) is_shared: bool,
+    /// The client repeats it after a reconnect.
+    pub(super) is_restored: bool,
+}
+
+struct OwnTemporary {
+    name: QueueName,
+    is_topic: bool,
+    owner: Link,
+}
+
+struct Transient {
+    source: Source,
+    /// A consumer without credit, which keeps the subscription until the client's own consumer opens.
+    anchor: Option<Link>,
+}
+
+/// The names that only this connection knows.
+#[derive(Default)]
+pub(super) struct Destinations {
+    temporaries: SortedMap<String, OwnTemporary>,
+    aliases: SortedMap<QueueName, String>,
+    /// Its non-durable subscriptions.
+    transients: SortedMap<String, Transient>,
+    /// How many consumers it has of each queue.
+    consumers: SortedMap<String, i32>,
+    retries: u32,
+}
+
+pub(super) fn filter_of(text: Option<Text<'_>>) -> Filter {
+    text.map(|text| Filter::parse(&text.to_string())).unwrap_or_default()
+}
+
+pub(super) fn prefix(is_topic: bool) -> &'static str {
+    if is_topic { "topic://" } else { "queue://" }
+}
+
+fn ends_with_uuid(name: &str) -> bool {
+    name.get(name.len().saturating_sub(UUID_BYTES)..).and_then(parse_uuid).is_some()
+}
+
+fn key_of(queue: &str, durable: bool) -> SubscriptionKey {
+    let SubscriptionName { client_id, name } = SubscriptionName::parse(queue, durable);
+    SubscriptionKey { client_id, name, durable }
+}
+
+fn look_up<'a>(broker: &'a Broker<'_>, shared: &Shared, name: &str) -> Existing<'a> {
+    broker.find_existing(&shared.session.peer.user, name, None)
+}
+
+/// Refuses the addresses that mean something else here than in Artemis.
+fn check_address(address: &str) -> Result<(), Stop> {
+    let why = match address {
+        "activemq.management" | "activemq.notifications" => "use the HTTP API",
+        _ if address == ">" || address.ends_with(".>") => "write # for any number of segments",
+        _ => return Ok(()),
+    };
+    refuse(ErrorKind::NotImplemented, format!("the address \"{}\" is not supported over Core; {why}", clip(address)))
+}
+
+impl Source {
+    /// Returns what to ask for a consumer that has its own `filter`.
+    pub(super) fn consumer_spec(&self, filter: &Filter, browses: bool, priority: i32) -> Result<LinkSpec, Stop> {
+        let filter = match &self.subscription {
+            Some(key) if *filter != Filter::default() && *filter != self.filter => {
+                return refuse(
+                    ErrorKind::NotImplemented,
+                    format!("a consumer of {key} cannot have a filter of its own"),
+                );
+            }
+            Some(_) => &self.filter,
+            None => filter,
+        };
+        let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
+        if let Some(word) = filter.unsupported() {
+            return Err(invalid(format!("{word} is not supported in a filter")));
+        }
+        let mut options = ConsumerOptions::default();
+        options.priority = priority;
+        if !filter.selector.trim().is_empty() {
+            options.selector =
+                Some(Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?.into());
+        }
+        let no_local = filter.no_local.as_deref().map(ClientKey::of);
+        Ok(LinkSpec::Consumer(ConsumerSpec {
+            subscription: Subscription { pre_settled: false, browses, bridges: false },
+            options,
+            topic: Box::new(TopicSpec {
+                key: self.subscription.clone(),
+                shared: true,
+                no_local,
+                ..TopicSpec::default()
+            }),
+            default_outcome: Outcome::Acknowledge,
+        }))
+    }
+}
+
+impl Destinations {
+    /// The reverse of [`Destinations::temporary`].
+    pub(super) fn client_name<'a>(&'a self, broker: &'a Broker<'_>, user: &Principal, name: &str) -> Option<&'a str> {
+        // A producer would create an ordinary topic under the client's name for one that has ended.
+        let is_queue = !Temporary::parse(name)?.is_topic;
+        let of_other =
+            || broker.find_existing(user, name, None).own_alias.filter(|alias| is_queue && ends_with_uuid(alias));
+        self.aliases.get(name).map(String::as_str).or_else(of_other)
+    }
+
+    /// Returns the temporary destination that a name stands for. Another connection's must end with a UUID and have the same user.
+    fn temporary(&self, broker: &Broker<'_>, shared: &Shared, alias: &str) -> Option<(QueueName, bool)> {
+        if let Some(own) = self.temporaries.get(alias) {
+            return Some((own.name.clone(), own.is_topic));
+        } else if !ends_with_uuid(alias) {
+            return None;
+        }
+        let names = [false, true].map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
+        names.into_iter().find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
+    }
+
+    /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is a topic.
+    pub(super) fn route(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        address: &str,
+        is_topic: Option<bool>,
+        out: &mut String,
+    ) -> Result<bool, Stop> {
+        check_address(address)?;
+        let mut temporary = self.temporary(broker, shared, address);
+        let (name, is_topic) = match (address.split_once("::"), is_topic) {
+            (Some((_, queue)), _) if is_topic != Some(true) && look_up(broker, shared, queue).is_queue => {
+                (queue, false)
+            }
+            (Some(_), _) => {
+                let text = format!(
+                    "\"{}\" names no queue, and sending to a single subscription is not supported",
+                    clip(address)
+                );
+                return refuse(ErrorKind::NotFound, text);
+            }
+            (None, Some(is_topic)) if parse_uuid(address).is_none() => (address, is_topic),
+            (None, _) => {
+                let existing = look_up(broker, shared, address);
+                let is_topic = is_topic.unwrap_or(existing.is_topic && !existing.is_queue);
+                // A message for a temporary destination that has ended must not create a queue.
+                if !existing.is_queue && !existing.is_topic && parse_uuid(address).is_some() {
+                    temporary.get_or_insert_with(|| (temporary_name(address, is_topic, broker.env().id), is_topic));
+                }
+                (address, is_topic)
+            }
+        };
+        let (name, is_topic) =
+            temporary.as_ref().map_or((name, is_topic), |(name, is_topic)| (name.as_str(), *is_topic));
+        out.clear();
+        out.extend([prefix(is_topic), name]);
+        Ok(is_topic)
+    }
+
+    /// Returns the address for a consumer's link.
+    pub(super) fn address_of(&self, broker: &Broker<'_>, shared: &Shared, source: &Source) -> String {
+        let temporary = self.temporary(broker, shared, &source.address);
+        [prefix(source.subscription.is_some()), temporary.as_ref().map_or(&*source.address, |(name, _)| name.as_str())]
+            .concat()
+    }
+
+    /// Looks up `QUEUE` or `ADDRESS::QUEUE`.
+    pub(super) fn find(&self, broker: &Broker<'_>, shared: &Shared, text: &str) -> Result<Option<Source>, Stop> {
+        let (address, name) = text.split_once("::").map_or((None, text), |(address, name)| (Some(address), name));
+        let (key, is_temporary) = (key_of(name, true), self.temporary(broker, shared, name).is_some());
+        let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
+        let queue = Source {
+            name: name.into(),
+            address: name.into(),
+            subscription: None,
+            filter: Filter::default(),
+            is_temporary,
+        };
+        let found = match self.transients.get(name) {
+            Some(transient) => Some(transient.source.clone()),
+            None if is_temporary || existing.is_queue => return Ok(Some(queue)),
+            None => existing.subscription.transpose()?.map(|binding| {
+                let selector = binding.selector_text().unwrap_or_default().into();
+                let filter = Filter { selector, no_local: binding.no_local.and(key.client_id.clone()) };
+                Source { address: binding.topic.to_string(), subscription: Some(key), filter, ..queue }
+            }),
+        };
+        match (found, address) {
+            (Some(source), Some(address)) if source.address != address => {
+                refuse(ErrorKind::Locked, format!("\"{}\" is a subscription to another topic", clip(name)))
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    pub(super) fn describe_queue(
+        &self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        replies: &mut Replies,
+        name: &str,
+    ) -> Result<Reply, Stop> {
+        let ([a, b, c], source) = (&mut <[Vec<u8>; 3]>::default(), self.find(broker, shared, name)?);
+        let auto_create = look_up(broker, shared, name).auto_creates;
+        let mut info =
+            QueueInfo { auto_create, max_consumers: -1, messages: -1, configured: Some(false), ..QueueInfo::default() };
+        if let Some(Source { name, address, subscription, filter, is_temporary }) = source {
+            (info.exists, info.temporary) = (true, is_temporary);
+            info.durable = subscription.as_ref().map_or(!is_temporary, |key| key.durable);
+            info.routing = if subscription.is_some() { MULTICAST } else { ANYCAST };
+            info.auto_created = info.durable && subscription.is_none() && auto_create;
+            info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
+            info.filter = (filter != Filter::default()).then(|| Text::new(&filter.to_string(), a));
+            (info.address, info.name) = (Some(Text::new(&address, b)), Some(Text::new(&name, c)));
+        }
+        Ok(replies.give(shared, &Packet::QueueInfo { info }))
+    }
+
+    /// The list of queues has the one that `text` names, and this connection's non-durable subscriptions.
+    pub(super) fn describe_address(
+        &self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        replies: &mut Replies,
+        text: &str,
+    ) -> Result<Reply, Stop> {
+        let address = text.split_once("::").map_or(text, |(address, _)| address);
+        check_address(address)?;
+        let Existing { is_topic, is_queue, auto_creates: auto_create, .. } = look_up(broker, shared, address);
+        let has_queue = is_queue || address != text || self.temporary(broker, shared, address).is_some();
+        let named = if has_queue { self.find(broker, shared, text)? } else { None };
+        let transients =
+            self.transients.values().map(|transient| &transient.source).filter(|source| source.address == text);
+        let mut names = Vec::from_iter(named.iter().chain(transients).map(|source| (&source.name, Vec::new())));
+        let queues = Vec::from_iter(names.iter_mut().map(|(name, buffer)| Text::new(name, buffer)));
+        let exists = is_topic || !queues.is_empty() || address.split('.').any(|segment| matches!(segment, "*" | "#"));
+        let info = AddressInfo {
+            exists,
+            queues,
+            auto_create_queues: auto_create,
+            auto_create,
+            purges: false,
+            max_consumers: -1,
+        };
+        Ok(replies.give(shared, &Packet::AddressInfo { info }))
+    }
+
+    pub(super) fn declare(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        mut new: Declaration,
+    ) -> Result<Reply, Stop> {
+        if let Some((address, name)) = new.address.split_once("::").or(new.name.split_once("::")) {
+            (new.address, new.name) = (address.into(), name.into());
+        }
+        check_address(&new.address)?;
+        if new.is_restored
+            && shared.opened.is_none()
+            && self.retries < MAX_RETRIES
+            && !self.temporaries.contains_key(&new.address)
+            && self.temporary(broker, shared, &new.address).is_some()
+        {
+            self.retries += 1;
+            return shared.retry_after(Wait::Until(broker.env().mono_ms + RETRY_MS));
+        }
+        let is_own_address = new.name == new.address;
+        let is_topic = look_up(broker, shared, &new.address).is_topic;
+        // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
+        let is_queue = new.is_anycast && (is_own_address || !is_topic);
+        if shared.opened.is_none()
+            && let Some(existing) = self.find(broker, shared, &new.name)?
+        {
+            let (name, is_subscription) = (clip(&new.name), existing.subscription.is_some());
+            if new.is_restored {
+                return Ok(Reply::DONE);
+            } else if is_subscription == is_queue && !existing.is_temporary {
+                return refuse(
+                    ErrorKind::Locked,
+                    format!("over Core, a queue and a subscription cannot both be named \"{name}\""),
+                );
+            } else if !new.is_shared {
+                return Err(Stop::Failed(
+                    QUEUE_EXISTS,
+                    Error::new(ErrorKind::Locked, format!("the queue \"{name}\" exists")),
+                ));
+            }
+        }
+        let is_temporary_topic = new.is_temporary && is_own_address && new.filter.selector == NO_MESSAGES;
+        if is_temporary_topic || new.is_temporary && is_own_address && new.filter == Filter::default() {
+            return self.open_temporary(broker, shared, replies, &new.name, is_temporary_topic).map(|()| Reply::DONE);
+        } else if is_queue
+            && (new.filter != Filter::default() || new.is_temporary || !is_own_address && !new.is_auto_created)
+        {
+            return refuse(
+                ErrorKind::NotImplemented,
+                "an anycast queue must have the name of its address, and no filter",
+            );
+        } else if is_queue {
+            return operate(broker, shared, replies, Operation::Create(&format!("queue://{}", new.name)));
+        }
+        // The client restores a subscription, but not its temporary topic.
+        if new.is_restored
+            && !is_topic
+            && parse_uuid(&new.address).is_some()
+            && !self.temporaries.contains_key(&new.address)
+        {
+            self.open_temporary(broker, shared, replies, &new.address, true)?;
+        }
+        self.subscribe(broker, shared, replies, new)
+    }
+
+    fn open_temporary(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        alias: &str,
+        is_topic: bool,
+    ) -> Result<(), Stop> {
+        // Names with a colon are those of OpenWire clients, which others can predict.
+        if alias.contains(':') || QueueName::new(alias).is_err() {
+            return refuse(
+                ErrorKind::Invalid,
+                format!("a temporary destination needs a valid queue name without a colon, got {:?}", clip(alias)),
+            );
+        }
+        let name = temporary_name(alias, is_topic, broker.env().id);
+        let Some(owner) = shared.opened.take() else {
+            let existing = look_up(broker, shared, name.as_str());
+            if existing.is_here {
+                return refuse(
+                    ErrorKind::Locked,
+                    format!("the temporary destination \"{alias}\" belongs to another connection"),
+                );
+            }
+            let mut receipt = replies.receipt();
+            receipt.link = shared.draw_link(receipt.link.link)?;
+            let adoption = Operation::AdoptTemporary { name: name.clone(), alias: alias.into() };
+            broker.operate(receipt, &shared.session.peer.user, adoption)?;
+            return shared.begin_open(broker, receipt.link, Some(name.as_str()), None, LinkSpec::PRODUCER);
+        };
+        self.aliases.insert(name.clone(), alias.into());
+        self.temporaries.insert(alias.into(), OwnTemporary { name, is_topic, owner });
+        Ok(())
+    }
+
+    fn subscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        new: Declaration,
+    ) -> Result<Reply, Stop> {
+        let Declaration { name, address, filter, is_durable, is_temporary, .. } = new;
+        let key = key_of(&name, is_durable);
+        if is_durable && filter.no_local.is_some() && filter.no_local != key.client_id {
+            return refuse(
+                ErrorKind::NotImplemented,
+                "a durable subscription can leave out only the messages of its own client id",
+            );
+        }
+        let source = Source { subscription: Some(key), name, address, filter, is_temporary };
+        if shared.opened.is_none() {
+            let limit = broker.env().config.max_links;
+            if self.transients.len() >= limit as usize {
+                return refuse(
+                    ErrorKind::Limit,
+                    format!("a connection may have {limit} non-durable queues (limits.max_links)"),
+                );
+            }
+            let (link, address) =
+                (shared.draw_link(replies.receipt().link.link)?, self.address_of(broker, shared, &source));
+            return shared.begin_open(
+                broker,
+                link,
+                Some(&address),
+                None,
+                source.consumer_spec(&source.filter, false, 0)?,
+            );
+        }
+        self.drop_anchor(broker, shared, &source.name);
+        if is_durable {
+            shared.drop_opened(broker);
+            return operate(broker, shared, replies, Operation::Barrier);
+        }
+        self.transients.insert(source.name.clone(), Transient { source, anchor: shared.opened.take() });
+        Ok(Reply::DONE)
+    }
+
+    fn drop_anchor(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, name: &str) {
+        if let Some(anchor) = self.transients.get_mut(name).and_then(|transient| transient.anchor.take()) {
+            shared.end_link(broker, anchor, CloseReason::Clean);
+        }
+    }
+
+    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, source: &Source) {
+        *self.consumers.entry(source.name.clone()).or_default() += 1;
+        self.drop_anchor(broker, shared, &source.name);
+    }
+
+    /// A non-durable subscription ends with its last consumer.
+    pub(super) fn on_consumer_closed(&mut self, source: &Source) {
+        let count = self.consumers.get_mut(&source.name).expect("the consumer was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.consumers.remove(&source.name);
+            if self.transients.get(&source.name).is_some_and(|it| it.anchor.is_none() && !it.source.is_temporary) {
+                self.transients.remove(&source.name);
+            }
+        }
+    }
+
+    /// The JMS client deletes only subscriptions and temporary destinations, so it must have mistaken any other queue for one.
+    pub(super) fn delete(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        name: &str,
+        is_jms: bool,
+    ) -> Result<Reply, Stop> {
+        let Source { name, subscription, is_temporary, .. } = self.require(broker, shared, name)?;
+        match subscription {
+            _ if self.consumers.contains_key(&name) => {
+                refuse(ErrorKind::Locked, format!("the queue \"{name}\" has consumers"))
+            }
+            Some(key) if key.durable => operate(broker, shared, replies, Operation::RemoveSubscription(key)),
+            Some(_) => {
+                self.drop_anchor(broker, shared, &name);
+                self.transients.remove(&name);
+                Ok(Reply::DONE)
+            }
+            None if let Some(own) = self.temporaries.remove(&name) => {
+                self.aliases.remove(&own.name);
+                shared.end_link(broker, own.owner, CloseReason::Clean);
+                operate(broker, shared, replies, Operation::Barrier)
+            }
+            None if is_jms || is_temporary => refuse(
+                ErrorKind::NotFound,
+                format!("\"{name}\" is neither a subscription nor this connection's temporary queue"),
+            ),
+            None => operate(broker, shared, replies, Operation::Delete(&format!("queue://{name}"))),
+        }
+    }
+
+    pub(super) fn require(&self, broker: &Broker<'_>, shared: &Shared, name: &str) -> Result<Source, Stop> {
+        self.find(broker, shared, name)?
+            .map_or_else(|| refuse(ErrorKind::NotFound, format!("there is no queue \"{}\"", clip(name))), Ok)
+    }
+
+    pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let Destinations { temporaries, transients, .. } = std::mem::take(self);
+        let anchors = transients.into_values().filter_map(|transient| transient.anchor);
+        anchors
+            .chain(temporaries.into_values().map(|own| own.owner))
+            .for_each(|link| shared.end_link(broker, link, CloseReason::Clean));
+    }
+}
+
+pub(super) fn operate(
+    broker: &mut Broker<'_>,
+    shared: &Shared,
+    replies: &Replies,
+    operation: Operation<'_>,
+) -> Result<Reply, Stop> {
+    Ok(Reply::After(broker.operate(replies.receipt(), &shared.session.peer.user, operation)?))
+}

@@ -1,0 +1,349 @@
+//! One consumer: its window in bytes, and its deliveries until they are settled.
+//!
+//! The client acknowledges a message when its application gets it, and a commit makes that final. So a delivery without an
+//! acknowledgement has not been seen.
+
+use super::destinations::{Destinations, Source};
+use super::shared::Shared;
+use crate::content::artemis::{Buffers, Outgoing};
+use crate::content::stomp;
+use crate::content::stream::{Outline, Target};
+use crate::links::{Broker, Control, DeliveryId, Settlement, Window};
+use crate::mail::{Answer, Deliver, Principal, TxnHandle};
+use crate::session::{Delivery, Output, Pump, Sink, Stored, Unsent};
+use bytes::Bytes;
+use packhorse_artemis::{Header, Message, Packet, PropertyWriter, Value, property};
+use packhorse_model::Outcome;
+use std::collections::VecDeque;
+
+/// A delivery that the client has not acknowledged.
+struct Sent {
+    number: i64,
+    delivery: DeliveryId,
+    is_first: bool,
+}
+
+/// The state that encoding a delivery reads and changes.
+#[derive(Default)]
+struct Flow {
+    channel: u32,
+    consumer: i64,
+    is_stopped: bool,
+    /// A browser's deliveries, and those of a session that pre-acknowledges.
+    needs_no_acks: bool,
+    /// Bytes. A packet may begin while this is positive.
+    credit: i64,
+    /// The client has withdrawn its credit, and may not receive again for long.
+    is_withdrawn: bool,
+    mean_bytes: Option<i64>,
+    /// The number of the request to say when the queue has nothing more.
+    forced: Option<i64>,
+    sent: VecDeque<Sent>,
+    /// The large message that is partly written.
+    streaming: Option<DeliveryId>,
+    /// A commit waits for its end, so it needs no credit.
+    must_finish: bool,
+    /// It has become unreadable, which the protocol cannot express.
+    is_broken: bool,
+}
+
+impl Flow {
+    fn allowed(&self) -> u32 {
+        let messages = self.mean_bytes.map_or(1, |mean| (self.credit - 1) / mean + 1);
+        if self.is_stopped || self.credit <= 0 { 0 } else { messages.min(i32::MAX.into()) as u32 }
+    }
+
+    fn end_forced(&mut self, output: &mut Output) -> usize {
+        let Some(sequence) = self.forced.take() else { return 0 };
+        let mut buffer = Vec::new();
+        let mut properties = PropertyWriter::new(&mut buffer);
+        properties.put(property::FORCED_DELIVERY, Value::Long(sequence));
+        let message = Message { body: &[], header: Header { properties: properties.finish(), ..Header::default() } };
+        Packet::Deliver { message, consumer: self.consumer, count: 0 }.encode(self.channel.into(), output.next_frame())
+    }
+}
+
+pub(super) struct Subscriber {
+    pub(super) pump: Pump,
+    pub(super) source: Source,
+    pub(super) awaits_turn: bool,
+    flow: Flow,
+    /// Acknowledged, but neither settled nor part of a transaction yet.
+    held: Vec<DeliveryId>,
+    /// A large message that is to be settled when it is written, because that deletes its file.
+    deferred: Option<DeliveryId>,
+}
+
+impl Subscriber {
+    pub(super) fn new(pump: Pump, source: Source, consumer: i64, pre_acknowledges: bool) -> Subscriber {
+        let state = pump.consumer.state();
+        let needs_no_acks = pre_acknowledges || state.subscription.browses;
+        let flow = Flow { channel: state.link.link, consumer, needs_no_acks, ..Flow::default() };
+        Subscriber { pump, source, awaits_turn: false, flow, held: Vec::new(), deferred: None }
+    }
+
+    pub(super) fn browses(&self) -> bool {
+        self.pump.consumer.state().subscription.browses
+    }
+
+    pub(super) fn allowed(&self) -> u32 {
+        self.flow.allowed()
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.flow.is_broken
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    pub(super) fn has_unacknowledged(&self) -> bool {
+        !self.flow.sent.is_empty()
+    }
+
+    /// A browser works in a stopped session too.
+    pub(super) fn set_stopped(&mut self, is_stopped: bool) {
+        self.flow.is_stopped = is_stopped && !self.browses();
+    }
+
+    pub(super) fn add_credit(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, bytes: i32) {
+        // A drain that has used up the earlier credit does not show that the queue is empty.
+        self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        // A client without a window asks for each message with one byte.
+        if bytes == 1 && self.flow.mean_bytes.is_none() && !self.browses() {
+            self.pump.control_consumer(broker, Control::MarkExactly);
+        }
+        let flow = &mut self.flow;
+        (flow.is_withdrawn, flow.forced) = (bytes == 0, flow.forced.filter(|_| bytes != 0));
+        flow.credit = match bytes {
+            ..0 => i64::MAX,
+            0 => flow.credit.min(0),
+            _ => flow.credit.saturating_add(bytes.into()),
+        };
+    }
+
+    pub(super) fn force(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, sequence: i64) {
+        self.flow.forced = Some(sequence);
+        self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+    }
+
+    /// Handles an answer, or sends what waits.
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+        answer: Option<Answer>,
+    ) {
+        let Shared { session, output, buffers, content: body, last_delivery, .. } = shared;
+        let (flow, source) = (&mut self.flow, &self.source);
+        if flow.is_stopped {
+            shared.excess_bytes += flow.end_forced(output);
+        }
+        let is_open = !session.peer.is_lost && !self.pump.consumer.state().is_halted;
+        let mut writer =
+            Writer { flow, user: &session.peer.user, source, names, output, buffers, body, last_delivery, is_open };
+        self.pump.pump(broker, &mut session.txns, answer, &mut writer);
+        if writer.flow.is_withdrawn
+            && self.pump.consumer.state().has_pending
+            && !self.pump.consumer.state().subscription.browses
+        {
+            self.pump.control_consumer(broker, Control::ReturnPending);
+        }
+        if !output.fill().has_space && !std::mem::replace(&mut self.awaits_turn, true) {
+            shared.turns.push_back((self.flow.channel, self.flow.consumer));
+        }
+        if self.deferred != self.flow.streaming {
+            self.settle_deferred(broker, shared);
+        }
+    }
+
+    pub(super) fn settle_deferred(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some(delivery) = self.deferred.take() {
+            self.pump.consumer.settle(
+                broker,
+                &mut shared.session.txns,
+                Settlement { delivery, outcome: None, confirm: None, txn: None },
+            );
+        }
+    }
+
+    fn position(&self, number: i64) -> Option<usize> {
+        self.flow.sent.binary_search_by_key(&number, |sent| sent.number).ok()
+    }
+
+    /// Returns false if there is no such delivery.
+    pub(super) fn acknowledge(&mut self, number: i64, is_cumulative: bool) -> bool {
+        let Some(last) = self.position(number) else { return self.flow.needs_no_acks };
+        self.held.extend(self.flow.sent.drain(if is_cumulative { 0 } else { last }..=last).map(|sent| sent.delivery));
+        true
+    }
+
+    /// The client has discarded a message. Returns false if that must be written to its end first.
+    pub(super) fn expire(&mut self, broker: &mut Broker<'_>, number: i64) -> bool {
+        let Some(index) = self.position(number) else { return true };
+        let delivery = self.flow.sent[index].delivery;
+        if self.flow.streaming == Some(delivery) {
+            self.flow.must_finish = true;
+            return false;
+        }
+        self.flow.sent.remove(index);
+        self.pump.control_consumer(broker, Control::Expired(delivery));
+        true
+    }
+
+    /// Returns whether an acknowledged message is partly written, and lets it go on without credit.
+    pub(super) fn hurry(&mut self) -> bool {
+        self.flow.must_finish = self.flow.streaming.is_some_and(|delivery| self.held.contains(&delivery));
+        self.flow.must_finish
+    }
+
+    /// Passes the acknowledgements on to the queue. `None` as the outcome removes the messages.
+    pub(super) fn release(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        txn: Option<TxnHandle>,
+        outcome: Option<&Outcome>,
+    ) {
+        let (consumer, txns) = (&mut self.pump.consumer, &mut shared.session.txns);
+        let txn = txn.filter(|_| !self.held.is_empty());
+        let staged = txn.map_or(0, |handle| consumer.accept_in(broker, txns, handle, self.held.iter().copied()));
+        for delivery in self.held.drain(..).skip(staged) {
+            if self.flow.streaming == Some(delivery) && txn.is_none() && outcome.is_none() {
+                self.deferred = Some(delivery);
+            } else {
+                consumer.settle(broker, txns, Settlement { delivery, outcome: outcome.cloned(), confirm: None, txn });
+            }
+        }
+    }
+
+    /// Counts the oldest unacknowledged delivery as seen. A guess does that at most once for each message.
+    pub(super) fn mark_next_seen(&mut self, is_guess: bool) {
+        self.held.extend(self.flow.sent.pop_front_if(|sent| sent.is_first || !is_guess).map(|sent| sent.delivery));
+    }
+
+    /// Returns all deliveries to the queue, because the client has emptied its buffer.
+    pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        self.settle_deferred(broker, shared);
+        self.held.sort_unstable();
+        self.pump.control_consumer(broker, Control::TakeBack(&|delivery| self.held.binary_search(&delivery).is_ok()));
+        self.held.clear();
+        self.flow.sent.clear();
+        (self.flow.streaming, self.flow.must_finish) = (None, false);
+    }
+}
+
+struct Writer<'a> {
+    flow: &'a mut Flow,
+    user: &'a Principal,
+    source: &'a Source,
+    names: &'a Destinations,
+    output: &'a mut Output,
+    buffers: &'a mut Buffers,
+    body: &'a mut Vec<u8>,
+    last_delivery: &'a mut i64,
+    is_open: bool,
+}
+
+impl Writer<'_> {
+    fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
+        let (Deliver { head, deliveries, overlay, .. }, env, flow) = (&delivery.message, broker.env(), &mut *self.flow);
+        *self.last_delivery += 1;
+        let outgoing = Outgoing {
+            delivery: stomp::Delivery { head, deliveries: *deliveries, overlay: overlay.as_deref() },
+            id: *self.last_delivery,
+            source: stomp::Target { name: &self.source.address, is_topic: self.source.subscription.is_some() },
+            alias_of: &|name| self.names.client_name(broker, self.user, name),
+            wall_offset_ms: env
+                .wall_ms
+                .saturating_sub_unsigned(delivery.holder.map_or(env.broker_ms, |it| it.broker_ms)),
+        };
+        let (consumer, count) = (flow.consumer, 1i32.saturating_add_unsigned(*deliveries));
+        let (packet, unsent) = match stored {
+            Stored::Whole(content) => {
+                (Packet::Deliver { message: outgoing.whole(content, self.buffers, self.body), consumer, count }, 0)
+            }
+            Stored::Outline(outline) => {
+                let (header, length) = (outgoing.streamed(outline, self.buffers), outline.length.cast_signed());
+                flow.streaming = delivery.id;
+                (Packet::DeliverLarge { consumer, count, length, header }, length)
+            }
+        };
+        let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
+        flow.credit -= size;
+        flow.mean_bytes = Some(flow.mean_bytes.map_or(0, |mean| mean - mean / 8).max(size + unsent));
+        // The message ends the client's wait, unless it expires first.
+        flow.forced.take_if(|_| head.expires_ms().is_none());
+        if let Some(id) = delivery.id.filter(|_| !flow.needs_no_acks) {
+            flow.sent.push_back(Sent { number: outgoing.id, delivery: id, is_first: *deliveries == 0 });
+        }
+    }
+}
+
+impl Sink for Writer<'_> {
+    fn target(&self) -> Target {
+        Target::Core
+    }
+
+    /// A request to drain can overtake the credit that the client has granted before it, so it waits for credit.
+    fn window(&self) -> Window {
+        let credit = self.flow.allowed();
+        Window { credit, drain: self.flow.forced.is_some() && credit > 0 }
+    }
+
+    fn can_begin(&self) -> bool {
+        self.is_open && !self.is_suspended() && !self.flow.is_stopped && self.flow.credit > 0
+    }
+
+    /// Only a message that has begun continues in a stopped session.
+    fn can_continue(&self) -> bool {
+        match self.flow.streaming {
+            Some(_) => !self.is_suspended() && (self.flow.credit > 0 || self.flow.must_finish),
+            None => self.can_begin(),
+        }
+    }
+
+    fn is_suspended(&self) -> bool {
+        !self.output.fill().has_space
+    }
+
+    fn settles_when_written(&self) -> bool {
+        self.flow.needs_no_acks
+    }
+
+    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        self.write(broker, delivery, Stored::Whole(content));
+        Ok(())
+    }
+
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        Ok(())
+    }
+
+    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+        self.write(broker, delivery, Stored::Outline(outline));
+        Ok(false)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        let packet = Packet::DeliverChunk { bytes: &chunk, continues: !is_last, consumer: self.flow.consumer };
+        if is_last || !chunk.is_empty() {
+            self.flow.credit -= packet.encode(self.flow.channel.into(), self.output.next_frame()) as i64;
+        }
+        if is_last {
+            (self.flow.streaming, self.flow.must_finish) = (None, false);
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        self.flow.is_broken |= self.flow.streaming.is_some();
+        self.is_open &= !self.flow.is_broken;
+    }
+
+    fn drained(&mut self) {
+        self.flow.end_forced(self.output);
+    }
+}
