@@ -42,6 +42,8 @@ pub(crate) enum Verb {
     /// Export and import the definitions of queues, topics, subscriptions and bridges
     #[command(subcommand)]
     Definitions(crate::definitions::Verb),
+    /// Translate the configuration of ActiveMQ Classic or Artemis, and list what has no counterpart
+    Import(crate::import::Import),
     /// List and close connections
     #[command(subcommand)]
     Connection(clients::Verb<clients::NoFilters>),

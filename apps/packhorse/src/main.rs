@@ -18,6 +18,7 @@ mod definitions;
 mod endpoint;
 mod generate;
 mod http;
+mod import;
 mod input;
 mod journal;
 mod messages;
@@ -145,6 +146,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),
         Verb::Message(verb) => messages::run(verb),
         Verb::Definitions(verb) => definitions::run(&verb),
+        Verb::Import(import) => import::run(&import),
         Verb::Operation(verb) => operation::run(&verb),
         Verb::Connection(verb) => clients::run::<ConnectionPage, _>(&verb, |_| None),
         Verb::Session(verb) => clients::run::<SessionPage, _>(&verb, |_| None),

@@ -3,6 +3,7 @@
 mod access_matrix;
 mod addresses;
 mod arguments;
+mod artemis;
 mod backup;
 mod bench;
 mod checker;

@@ -1,0 +1,115 @@
+//! Logins and rights over Artemis Core, and `packhorse import`.
+
+use crate::common::{Broker, packhorse};
+use crate::users::{online, start_with_admin};
+use packhorse_artemis::*;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+struct Client(TcpStream);
+
+impl Client {
+    fn connect(broker: &Broker) -> Client {
+        let mut socket = TcpStream::connect(broker.amqp()).unwrap();
+        socket.write_all(HANDSHAKE).unwrap();
+        Client(socket)
+    }
+
+    /// Returns the type of the exception, if that is the response.
+    fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
+        let mut bytes = Vec::new();
+        packet.encode(channel, &mut bytes);
+        self.0.write_all(&std::mem::take(&mut bytes)).unwrap();
+        loop {
+            match Frame::decode(&bytes, usize::MAX).unwrap().map(|frame| frame.packet) {
+                None => assert_eq!((&self.0).take(1).read_to_end(&mut bytes).unwrap(), 1),
+                Some(Packet::Ping { .. }) => bytes.clear(),
+                Some(Packet::Exception { code, .. }) => return Some(code),
+                Some(_) => return None,
+            }
+        }
+    }
+
+    fn log_in(&mut self, channel: i64, user: &str, password: &str) -> Option<i32> {
+        let (user, password) = (Some(user.into()), Some(password.into()));
+        let session = NewSession {
+            channel,
+            user,
+            password,
+            version: VERSION,
+            confirmation_window: -1,
+            auto_commit_sends: true,
+            ..NewSession::default()
+        };
+        self.call(CONTROL_CHANNEL, &Packet::CreateSession { session })
+    }
+
+    fn send(&mut self, queue: &str, user: &str) -> Option<i32> {
+        let (mut a, mut b) = (Vec::new(), Vec::new());
+        let mut properties = PropertyWriter::new(&mut a);
+        properties.put_text(property::USER_ID, &[user]);
+        let header =
+            Header { address: Some(Text::new(queue, &mut b)), properties: properties.finish(), ..Header::default() };
+        self.call(10, &Packet::Send { message: Message { body: b"raw", header }, responds: true, correlation: 1 })
+    }
+}
+
+#[test]
+fn a_core_client_has_only_the_rights_of_its_login() {
+    const DENIED: Option<i32> = Some(105);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_with_admin(dir.path());
+    let admin = |line: &str| online(&broker, "admin", line).unwrap();
+    for line in [
+        "user add ann --password-stdin",
+        "permission grant ann in send,create",
+        "send other x",
+        "subscription create news audit",
+    ] {
+        admin(line);
+    }
+    let mut client = Client::connect(&broker);
+    assert_eq!(
+        [client.log_in(10, "ann", "wrong"), client.log_in(10, "", ""), client.send("in", "ann")],
+        [DENIED, DENIED, Some(104)]
+    );
+    let mut client = Client::connect(&broker);
+    assert_eq!([client.log_in(10, "ann", "hunter2"), client.log_in(11, "admin", "hunter2")], [None, DENIED]);
+    assert_eq!([client.send("in", "admin"), client.send("other", "ann"), client.send("in::other", "ann")], [DENIED; 3]);
+    for queue in ["other", "in::other", "audit", "news::audit"] {
+        let mut buffer = Vec::new();
+        let queue = Text::new(queue, &mut buffer);
+        let consumer = NewConsumer { queue, responds: true, ..NewConsumer::default() };
+        assert_eq!(
+            [Packet::CreateConsumer { consumer }, Packet::DeleteQueue { name: queue }].map(|it| client.call(10, &it)),
+            [DENIED; 2]
+        );
+    }
+    assert_eq!((client.send("in", "ann"), client.call(10, &Packet::Unknown(111))), (None, Some(213)));
+    assert_eq!(admin("receive in").trim(), "raw");
+    assert!(admin("connection list --json").contains("\"core\""));
+    admin("user remove ann");
+    client.0.read_to_end(&mut Vec::new()).unwrap();
+}
+
+#[test]
+fn an_imported_configuration_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let file = r##"<configuration><core><global-max-size>1K</global-max-size>
+        <address-settings><address-setting match="#"><dead-letter-address>${dead}</dead-letter-address>
+        <redelivery-delay>50</redelivery-delay><max-size-bytes>-1</max-size-bytes></address-setting></address-settings>
+        <addresses><address name="q"><anycast><queue name="q" ring-size="5"/></anycast></address>
+        <address name="t"><multicast><queue name="shop.s"><filter string="AMQPriority > 4"/></queue></multicast></address>
+        </addresses></core></configuration>"##;
+    std::fs::write(path("broker.xml"), file).unwrap();
+    let import = || packhorse().current_dir(&dir).args(["import", "broker.xml", "-Ddead=lost"]).output().unwrap();
+    let report = String::from_utf8(import().stdout).unwrap();
+    assert!(report.starts_with("line 1: <global-max-size>") && report.contains("not translated: 1\n"), "{report}");
+    assert!(String::from_utf8(import().stderr).unwrap().contains("--force"));
+    let broker = Broker::start(dir.path(), &["--config", &path("packhorse.toml")]);
+    broker.done(&["definitions", "import", &path("definitions.toml")]);
+    let (settings, exported) = (broker.done(&["address", "show", "q"]), broker.done(&["definitions", "export"]));
+    assert!(settings.contains("lost") && settings.contains("drop-oldest"), "{settings}");
+    assert!(exported.contains("JMSPriority > 4") && exported.contains("\"shop\""), "{exported}");
+}

@@ -1,0 +1,76 @@
+//! Translates `activemq.xml` and `broker.xml` into a configuration file and definitions.
+//!
+//! Whatever a translator has not read is listed as omitted. No other file is opened, and a DTD is refused.
+
+mod artemis;
+mod classic;
+mod output;
+mod reasons;
+mod source;
+
+use output::Output;
+use source::Source;
+use std::collections::BTreeMap;
+
+/// Something in the file that has no counterpart in the result.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Omission {
+    /// The line of its element.
+    pub line: usize,
+    /// The name of the element, attribute or option. Values are left out, because they may be secret.
+    pub what: String,
+    /// Why, and what to do instead.
+    pub reason: String,
+}
+
+/// The result of [`translate`].
+#[derive(Debug)]
+pub struct Translation {
+    /// The configuration file.
+    pub configuration: String,
+    /// The input of `packhorse definitions import`.
+    pub definitions: String,
+    /// In the order of the file.
+    pub omissions: Vec<Omission>,
+}
+
+/// Says why a configuration file with this text would be refused.
+pub type Check<'a> = &'a dyn Fn(&str) -> Result<(), String>;
+
+/// Translates a file. `properties` has the values of `${placeholders}`.
+///
+/// # Errors
+/// The file is not XML, or does not configure exactly one broker.
+pub fn translate(file: &[u8], properties: &BTreeMap<String, String>, check: Check<'_>) -> Result<Translation, String> {
+    let text = source::decode(file)?;
+    let document = source::parse(&text)?;
+    let (source, mut output) = (Source::new(&text, properties), Output::new(check));
+    let root = source.element(document.root_element());
+    let is_broker = |name: &str| matches!(name, "broker" | "core");
+    let brokers = if is_broker(root.name()) { vec![root] } else { [root.all("broker"), root.all("core")].concat() };
+    match brokers[..] {
+        [core] if core.name() == "core" => artemis::translate(core, &mut output),
+        [broker] => classic::translate(broker, &mut output),
+        _ => {
+            return Err(format!(
+                "the file must have one <broker> of Classic or one <core> of Artemis, got {}",
+                brokers.len()
+            ));
+        }
+    }
+    let (configuration, definitions) = output.finish();
+    Ok(Translation { configuration, definitions, omissions: source.omissions(document.root_element()) })
+}
+
+/// The body of the fuzz target.
+///
+/// # Panics
+/// If a result is not TOML.
+pub fn fuzz(file: &[u8]) {
+    if let Ok(Translation { configuration, definitions, .. }) = translate(file, &BTreeMap::new(), &|_| Ok(())) {
+        assert!(configuration.parse::<toml::Table>().is_ok() && definitions.parse::<toml::Table>().is_ok());
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! The two TOML documents. A value goes in only if the broker would accept it.
+
+use crate::Check;
+use crate::source::Item;
+use packhorse_model::QueueName;
+use std::collections::BTreeMap;
+use toml::{Table, Value};
+
+/// Converts the text of a value, or says what it must be.
+pub(crate) type Convert = fn(&str) -> Result<Value, &'static str>;
+
+pub(crate) fn text(text: &str) -> Result<Value, &'static str> {
+    if text.is_empty() { Err("it is empty") } else { Ok(text.into()) }
+}
+
+pub(crate) fn flag(text: &str) -> Result<Value, &'static str> {
+    text.to_ascii_lowercase().parse::<bool>().map(Value::from).map_err(|_| "it must be true or false")
+}
+
+pub(crate) fn integer(text: &str) -> Result<i64, &'static str> {
+    text.parse().map_err(|_| "it must be a whole number")
+}
+
+/// Both brokers write -1 for no limit, where this one has 0.
+pub(crate) fn count(text: &str) -> Result<Value, &'static str> {
+    Ok(integer(text)?.max(0).into())
+}
+
+pub(crate) fn millis(text: &str) -> Result<Value, &'static str> {
+    Ok(format!("{}ms", integer(text)?.max(0)).into())
+}
+
+pub(crate) fn factor(text: &str) -> Result<Value, &'static str> {
+    text.parse::<f64>().map(Value::from).map_err(|_| "it must be a number")
+}
+
+/// Both brokers count in powers of 1,024, however the unit is spelled.
+pub(crate) fn size(text: &str) -> Result<Value, &'static str> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let unit = unit.to_ascii_lowercase();
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit.trim_end_matches(['b', 'i']));
+    match (integer(number.trim()), power) {
+        (Ok(..0), _) => Ok("none".into()),
+        (Ok(number), Some(power)) => Ok(number.saturating_mul(1 << (10 * power)).into()),
+        _ => Err("it must be a size such as 64 MB"),
+    }
+}
+
+pub(crate) fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
+    entries.into_iter().map(|(key, value)| (key.into(), value)).collect()
+}
+
+pub(crate) struct Output<'a> {
+    check: Check<'a>,
+    sections: BTreeMap<&'static str, Table>,
+    /// The `[[address]]` tables, by pattern.
+    pub(crate) rules: BTreeMap<String, Table>,
+    /// By kind and identity.
+    definitions: BTreeMap<&'static str, BTreeMap<String, Table>>,
+}
+
+impl<'a> Output<'a> {
+    pub(crate) fn new(check: Check<'a>) -> Output<'a> {
+        Output { check, sections: BTreeMap::new(), rules: BTreeMap::new(), definitions: BTreeMap::new() }
+    }
+
+    /// Converts a value, and checks it after the lines in `context`.
+    fn checked(
+        &self,
+        context: &str,
+        key: &str,
+        item: &Item<'_>,
+        convert: impl Fn(&str) -> Result<Value, &'static str>,
+    ) -> Option<Value> {
+        let value = convert(&item.text).map_err(|why| item.omit(why)).ok()?;
+        (self.check)(&format!("{context}\n{key} = {value}\n")).map_err(|why| item.omit(why)).ok().map(|()| value)
+    }
+
+    pub(crate) fn section(&mut self, name: &'static str) -> &mut Table {
+        self.sections.entry(name).or_default()
+    }
+
+    pub(crate) fn set(&mut self, section: &'static str, key: &str, item: Option<Item<'_>>, convert: Convert) {
+        if let Some(value) = item.and_then(|item| self.checked(&format!("[{section}]"), key, &item, convert)) {
+            self.section(section).insert(key.into(), value);
+        }
+    }
+
+    pub(crate) fn listen(&mut self, section: &'static str, url: &Item<'_>) {
+        let mut addresses =
+            self.sections.get(section).and_then(|it| it.get("listen")?.as_array().cloned()).unwrap_or_default();
+        addresses.push(url.url().1.into());
+        if let Some(value) = self.checked(&format!("[{section}]"), "listen", url, |_| Ok(addresses.clone().into())) {
+            self.section(section).insert("listen".into(), value);
+        }
+    }
+
+    /// Returns an address setting that is valid for `pattern`.
+    pub(crate) fn setting(
+        &self,
+        pattern: &str,
+        key: &str,
+        item: Option<Item<'_>>,
+        convert: Convert,
+    ) -> Option<(String, Value)> {
+        Some((
+            key.into(),
+            self.checked(&format!("[[address]]\nmatch = {}", Value::from(pattern)), key, &item?, convert)?,
+        ))
+    }
+
+    pub(crate) fn rule(&mut self, pattern: &str, key: &str, item: Option<Item<'_>>, convert: Convert) {
+        if let Some((key, value)) = self.setting(pattern, key, item, convert) {
+            self.rules.entry(pattern.into()).or_default().insert(key, value);
+        }
+    }
+
+    /// Defines a queue or a topic.
+    pub(crate) fn destination(&mut self, kind: &'static str, name: &Item<'_>, mut settings: Table) {
+        match QueueName::new(&name.text) {
+            Err(why) => name.omit(why.to_string()),
+            Ok(_) if name.text.contains([',', '?']) || name.text.split('.').any(|it| matches!(it, "*" | "#" | ">")) => {
+                name.omit("a destination's own name cannot have wildcards, commas or options")
+            }
+            Ok(_) => {
+                settings.insert("name".into(), name.text.clone().into());
+                self.define(kind, &name.text, settings);
+            }
+        }
+    }
+
+    pub(crate) fn define(&mut self, kind: &'static str, identity: &str, fields: Table) {
+        self.definitions.entry(kind).or_default().insert(identity.into(), fields);
+    }
+
+    pub(crate) fn finish(self) -> (String, String) {
+        let sections = self.sections.iter().map(|(name, table)| format!("[{name}]\n{table}"));
+        let rules = self
+            .rules
+            .iter()
+            .map(|(pattern, table)| format!("[[address]]\nmatch = {}\n{table}", Value::from(&**pattern)));
+        let definitions = self
+            .definitions
+            .iter()
+            .flat_map(|(kind, all)| all.values().map(move |table| format!("[[{kind}]]\n{table}")));
+        (Vec::from_iter(sections.chain(rules)).join("\n"), Vec::from_iter(definitions).join("\n"))
+    }
+}

@@ -1,0 +1,85 @@
+//! Tests of the translation.
+
+use super::*;
+use toml::{Table, toml};
+
+fn run(file: impl AsRef<[u8]>) -> Result<Translation, String> {
+    translate(file.as_ref(), &[("host".into(), "::1".into())].into(), &|_| Ok(()))
+}
+
+fn omitted(translation: &Translation) -> Vec<(usize, &str)> {
+    translation.omissions.iter().map(|it| (it.line, &*it.what)).collect()
+}
+
+#[test]
+fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
+    let translation = run(r#"<beans><broker brokerName="${missing}"><destinationPolicy><policyMap><policyEntries>
+        <policyEntry queue=">" allConsumersExclusiveByDefault="true" memoryLimit="1mb"/>
+        <policyEntry queue="a.>"/><policyEntry topic=">"><pendingMessageLimitStrategy/></policyEntry>
+        </policyEntries></policyMap></destinationPolicy><transportConnectors>
+        <transportConnector uri="nio://[${host}]:${port:7}?password=secret"/><transportConnector uri="ssl://x:1"/>
+        </transportConnectors></broker></beans>"#)
+    .unwrap();
+    let expected = toml! {
+        openwire = { listen = ["[::1]:7"] }
+        queues = { dead_letter = "ActiveMQ.DLQ", expiry = "ActiveMQ.DLQ", delivery_limit = 0 }
+        address = [{ "match" = "#", exclusive = true }, { "match" = "a.#", exclusive = false }]
+    };
+    assert_eq!(translation.configuration.parse::<Table>().unwrap(), expected);
+    let broker = [(1, "<broker> brokerName"), (1, "<broker> default prioritizedMessages=false")];
+    let rest = [
+        (2, "<policyEntry> memoryLimit"),
+        (3, "<policyEntry>"),
+        (5, "<transportConnector>"),
+        (5, "<transportConnector> password"),
+    ];
+    assert_eq!(omitted(&translation), [&broker[..], &rest].concat());
+    assert!(!format!("{translation:?}").contains("secret"));
+}
+
+#[test]
+fn a_size_limits_an_artemis_queue_only_without_paging() {
+    let translation = run(r##"<core><address-settings>
+        <address-setting match="#"><max-size-bytes>1<!-- c -->0 KB</max-size-bytes></address-setting>
+        <address-setting match="a"><address-full-policy>FAIL</address-full-policy></address-setting>
+        </address-settings><diverts><divert/></diverts></core>"##)
+    .unwrap();
+    let expected = toml! { address = [{ "match" = "#", max_bytes = "none" }, { "match" = "a", max_bytes = 10240, full = "reject" }] };
+    assert_eq!(
+        (translation.configuration.parse::<Table>().unwrap(), omitted(&translation)),
+        (expected, vec![(4, "<diverts>")])
+    );
+}
+
+#[test]
+fn encodings_and_line_ends_do_not_change_the_result() {
+    let text = |encoding: &str, end: &str| {
+        format!("<?xml version='1.0' encoding='{encoding}'?>{end}<core><name>é</name>{end}<x/></core>")
+    };
+    let files: [Vec<u8>; _] = [
+        format!("\u{feff}{}", text("UTF-8", "\r\n")).into(),
+        format!(" {}", text("utf-16", "\r")).into(),
+        text("ISO-8859-1", "\n").chars().map(|c| c as u8).collect(),
+        text("UTF-16", "\n").encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        [0xfeff].into_iter().chain(text("UTF-8", "\r\n").encode_utf16()).flat_map(u16::to_le_bytes).collect(),
+    ];
+    for file in files {
+        let translation = run(&file).unwrap();
+        assert_eq!(
+            (&*translation.configuration, omitted(&translation)),
+            ("[broker]\nname = \"é\"\n", vec![(3, "<x>")])
+        );
+        (0..file.len()).for_each(|end| fuzz(&file[..end]));
+    }
+}
+
+#[test]
+fn entities_and_other_documents_are_refused() {
+    assert!(
+        run("<!DOCTYPE core [<!ENTITY e SYSTEM 'name.txt'>]><core><name>&e;</name></core>")
+            .unwrap_err()
+            .contains("DOCTYPE")
+    );
+    assert!(run("<beans><broker/><broker/></beans>").unwrap_err().contains("got 2"));
+    assert!(run("").unwrap_err().contains("not valid XML"));
+}
