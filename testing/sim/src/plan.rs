@@ -62,17 +62,25 @@ pub(crate) struct PlannedClient {
 }
 
 /// Chooses the protocol of each client. A quarter of the worlds use only AMQP, whose drain makes the check of order
-/// exact.
-pub(crate) struct Protocols(Option<Draw>);
+/// exact. In a quarter of the others, Core takes the place of STOMP and of `failover:` clients.
+pub(crate) struct Protocols {
+    draw: Option<Draw>,
+    has_core: bool,
+}
 
 impl Protocols {
     pub(crate) fn of_seed(seed: u64) -> Protocols {
         let mut draw = Draw::new(seed, 80);
-        Protocols(draw.chance(75).then_some(draw))
+        Protocols { draw: draw.chance(75).then_some(draw), has_core: Draw::new(seed, 180).chance(25) }
     }
 
     pub(crate) fn draw(&mut self, role: &Role) -> Protocol {
-        self.0.as_mut().map_or(Protocol::Amqp, |draw| role.protocols()[draw.below(role.protocols().len())])
+        match self.draw.as_mut().map_or(Protocol::Amqp, |draw| role.protocols()[draw.below(role.protocols().len())]) {
+            Protocol::Stomp | Protocol::OpenWire { failover: true } if self.has_core && role.speaks_core() => {
+                Protocol::Core
+            }
+            protocol => protocol,
+        }
     }
 }
 

@@ -143,7 +143,7 @@ fn listener(protocol: Protocol) -> Security {
     let mut security = Security::default();
     security.protocol = match protocol {
         Protocol::Amqp => packhorse_broker::Protocol::Amqp10,
-        Protocol::OpenWire { .. } => packhorse_broker::Protocol::OpenWire,
+        Protocol::OpenWire { .. } | Protocol::Core => packhorse_broker::Protocol::OpenWire,
         Protocol::Stomp => packhorse_broker::Protocol::Stomp,
     };
     security

@@ -3,10 +3,12 @@
 //! The client picks a number for each link, and may use it again once the link has ended.
 
 mod amqp;
+mod artemis;
 mod openwire;
 mod stomp;
 
 pub use amqp::Amqp;
+pub use artemis::Core;
 pub use openwire::{FailoverState, OpenWire};
 pub use stomp::Stomp;
 
@@ -30,10 +32,12 @@ pub enum Protocol {
     },
     /// STOMP 1.2.
     Stomp,
+    /// Artemis Core.
+    Core,
 }
 
 impl Protocol {
-    /// All protocols.
+    /// The protocols that every ordinary role speaks.
     pub const ALL: [Protocol; 4] = [
         Protocol::Amqp,
         Protocol::OpenWire { failover: false },
@@ -51,6 +55,7 @@ impl Protocol {
             Protocol::OpenWire { failover: false } => "openwire",
             Protocol::OpenWire { failover: true } => "openwire-failover",
             Protocol::Stomp => "stomp",
+            Protocol::Core => "core",
         }
     }
 
@@ -63,7 +68,7 @@ impl std::str::FromStr for Protocol {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Protocol, String> {
-        let found = Protocol::ALL.into_iter().find(|protocol| protocol.name() == name);
+        let found = Protocol::ALL.into_iter().chain([Protocol::Core]).find(|protocol| protocol.name() == name);
         found
             .ok_or_else(|| format!("the protocol must be one of {:?}, got {name:?}", Protocol::ALL.map(Protocol::name)))
     }

@@ -49,7 +49,9 @@ impl Browser {
                 // No outcome of a browsed delivery may affect the queue.
                 if !delivery.settled {
                     let verdict = match self.draw.range(0, 4) {
-                        0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
+                        0 if conn.protocol != Protocol::Core => {
+                            Verdict::Reject { condition: "packhorse:sim", description: "by the dice" }
+                        }
                         1 if conn.protocol == Protocol::Amqp => Verdict::Release,
                         2 if conn.protocol == Protocol::Amqp => {
                             Verdict::Modify { failed: true, undeliverable_here: true }

@@ -81,7 +81,7 @@ impl Consumer {
         match event {
             Event::Opened { .. } => {
                 self.first_session = true;
-                self.polls &= conn.protocol != Protocol::Stomp;
+                self.polls &= !matches!(conn.protocol, Protocol::Stomp | Protocol::Core);
             }
             Event::Closed { error } => {
                 for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Closing) {
@@ -128,6 +128,7 @@ impl Consumer {
                     let differs = self.purpose == Use::Consume && !self.calm;
                     input.terms =
                         differs.then(|| around.press.matching(&input.queue.name).draw_terms(&mut self.draw)).flatten();
+                    input.terms.iter_mut().for_each(|terms| terms.exclusive &= conn.protocol != Protocol::Core);
                     input.polls = polls;
                     input.attach(conn, token as u64, around)?;
                 }

@@ -359,6 +359,7 @@ impl In {
                 Verdict::Accept
             } else {
                 match draw.range(0, 9) {
+                    _ if conn.protocol == Protocol::Core => Verdict::Accept,
                     0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
                     // The other protocols cannot give a single delivery back.
                     _ if conn.protocol != Protocol::Amqp => Verdict::Accept,

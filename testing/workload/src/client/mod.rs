@@ -24,7 +24,7 @@ mod work;
 
 use crate::Protocol;
 use crate::books::{Books, queue_name};
-use crate::connection::{Amqp, Connection, Event, FailoverState, OpenWire, Stomp};
+use crate::connection::{Amqp, Connection, Core, Event, FailoverState, OpenWire, Stomp};
 use crate::draw::Draw;
 use crate::message::Press;
 pub use browser::Browser;
@@ -124,6 +124,11 @@ impl Role {
                 &[Protocol::Amqp]
             }
         }
+    }
+
+    /// Returns whether the role also supports [`Protocol::Core`].
+    pub fn speaks_core(&self) -> bool {
+        self.protocols() == Protocol::ALL
     }
 
     /// Stops the role from starting new messages or transactions.
@@ -273,6 +278,7 @@ impl Person {
                     now_ms,
                 ))
             }
+            Protocol::Core => Box::new(Core::new(format!("{}-{stream}", self.name), client_id, idle_ms, now_ms)),
             Protocol::Stomp => Box::new(Stomp::new(client_id.as_deref(), idle_ms, now_ms)),
         };
         self.conn = Some(ClientConnection { wire, protocol: self.protocol, closing: false, has_output: true });

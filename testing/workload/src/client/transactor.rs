@@ -215,7 +215,8 @@ impl Transactor {
                 let discharge = Discharge { txn_id: &id, fail: true };
                 self.controller.send_request(conn, &Request::Discharge(discharge))?;
                 self.work.set_transaction(None);
-                Ok(())
+                // A Core rollback releases all prefetched messages, which the history can express only as a close.
+                if conn.protocol == crate::Protocol::Core { self.work.close(conn, around) } else { Ok(()) }
             }
             92..=95 => {
                 // Closing the connection rolls the transaction back.

@@ -1,0 +1,436 @@
+//! Artemis Core with individual acknowledgements. Consumers ask for one message at a time, as with a window of 0.
+
+use super::{Connection, Delivery, Event, Receiver, SCHEDULED_DELAY, Transport, unknown_link};
+use crate::client::{Lost, Said};
+use crate::message::{DUPLICATE_ID, Outgoing};
+use packhorse_artemis::{
+    ANYCAST, BodyEnd, CONTROL_CHANNEL, Frame, HANDSHAKE, Header, MULTICAST, Message, NewConsumer, NewQueue, NewSession,
+    PING_CHANNEL, Packet, PropertyWriter, QueueAttributes, Text, Trailing, VERSION, Value, kind, property,
+};
+use packhorse_client_core::transaction::Request;
+use packhorse_client_core::{Decision, Numbering, Verdict};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The channels of the three sessions.
+const PLAIN: i64 = 10;
+const TRANSACTED: i64 = 11;
+const PRE_ACKNOWLEDGED: i64 = 12;
+const CHUNK_BYTES: usize = 100 << 10;
+const QUEUE_EXISTS: i32 = 101;
+
+/// A packet that waits for its response.
+#[derive(Debug)]
+enum Pending {
+    Nothing,
+    Event(Event),
+    Send { link: u64, sequence: u64 },
+    Ack { consumer: i64, delivery: u32 },
+    Close,
+}
+
+#[derive(Default)]
+struct Consumer {
+    link: u64,
+    channel: i64,
+    prefetch: u32,
+    confirms: bool,
+    is_asking: bool,
+    last_number: u32,
+    /// The broker's number for each delivery.
+    unacknowledged: BTreeMap<u32, i64>,
+    /// The number, count and body of the message that is arriving.
+    arriving: (i64, i32, Vec<u8>),
+}
+
+/// A Core connection.
+pub struct Core {
+    transport: Transport,
+    input: Vec<u8>,
+    /// Unique among connections.
+    name: String,
+    client_id: Option<String>,
+    is_open: bool,
+    events: VecDeque<Event>,
+    pending: BTreeMap<i64, VecDeque<Pending>>,
+    senders: BTreeMap<u64, String>,
+    consumers: BTreeMap<i64, Consumer>,
+    last_id: i64,
+    open_sessions: u32,
+}
+
+fn routed(address: &str) -> (&str, i8) {
+    address.strip_prefix("topic://").map_or((address, ANYCAST), |topic| (topic, MULTICAST))
+}
+
+impl Core {
+    /// Starts the login.
+    pub fn new(name: String, client_id: Option<String>, idle_ms: u32, now_ms: u64) -> Core {
+        let (input, events, pending, senders, consumers) = Default::default();
+        let transport = Transport::new(idle_ms, now_ms);
+        let mut core = Core {
+            transport,
+            input,
+            name,
+            client_id,
+            is_open: false,
+            events,
+            pending,
+            senders,
+            consumers,
+            last_id: 0,
+            open_sessions: 3,
+        };
+        core.transport.output.extend(HANDSHAKE);
+        core.write(PING_CHANNEL, &Packet::Ping { ttl_ms: idle_ms.into() }, None);
+        for channel in [PLAIN, TRANSACTED, PRE_ACKNOWLEDGED] {
+            let mut session = NewSession {
+                name: core.name.clone(),
+                channel,
+                version: VERSION,
+                confirmation_window: -1,
+                ..NewSession::default()
+            };
+            (session.auto_commit_sends, session.auto_commit_acks) = (channel != TRANSACTED, channel != TRANSACTED);
+            session.pre_acknowledge = channel == PRE_ACKNOWLEDGED;
+            core.write(CONTROL_CHANNEL, &Packet::CreateSession { session }, Some(Pending::Nothing));
+            core.write(channel, &Packet::Start, None);
+        }
+        let value = core.client_id.as_ref().unwrap_or(&core.name).clone();
+        let claim = Packet::UniqueMetadata { key: "jms-client-id".into(), value, responds: true };
+        core.write(PLAIN, &claim, Some(Pending::Event(Event::Opened { broker: None })));
+        core
+    }
+
+    fn write(&mut self, channel: i64, packet: &Packet<'_>, pending: Option<Pending>) {
+        packet.encode(channel, &mut self.transport.output);
+        self.pending.entry(channel).or_default().extend(pending);
+    }
+
+    fn finish(&mut self, error: Option<String>) {
+        self.transport.is_finished = true;
+        self.events.push_back(Event::Closed { error });
+    }
+
+    fn consumer(&mut self, link: u64) -> Result<(i64, &mut Consumer), Lost> {
+        self.consumers
+            .iter_mut()
+            .find(|(_, it)| it.link == link)
+            .map(|(id, it)| (*id, it))
+            .ok_or_else(|| unknown_link(link))
+    }
+
+    /// Returns `used` bytes of credit, and asks for the next message if the prefetch allows one.
+    fn ask(&mut self, id: i64, used: usize) {
+        let Some(it) = self.consumers.get_mut(&id) else { return };
+        let asks = it.unacknowledged.len() < it.prefetch as usize && !std::mem::replace(&mut it.is_asking, true);
+        let (channel, bytes) = (it.channel, used as i32 + i32::from(asks));
+        if bytes > 0 {
+            self.write(channel, &Packet::ConsumerCredit { consumer: id, bytes }, None);
+        }
+    }
+
+    fn on_part(&mut self, id: i64, start: Option<(i64, i32)>, bytes: &[u8], is_last: bool, size: usize) {
+        let Some(it) = self.consumers.get_mut(&id) else { return };
+        if let Some((number, count)) = start {
+            it.arriving = (number, count, Vec::new());
+        }
+        it.arriving.2.extend(bytes);
+        if is_last {
+            (it.last_number, it.is_asking) = (it.last_number + 1, false);
+            let mut delivery = Delivery::with_body(it.link, it.last_number, it.arriving.1 as u32 - 1, &it.arriving.2);
+            delivery.settled = it.channel == PRE_ACKNOWLEDGED;
+            it.unacknowledged.extend((!delivery.settled).then_some((delivery.number, it.arriving.0)));
+            self.events.push_back(Event::Delivered(delivery));
+        }
+        self.ask(id, size - usize::from(is_last));
+    }
+
+    fn on_frame(&mut self, Frame { channel, packet, size }: Frame<'_>) -> Result<(), String> {
+        match packet {
+            Packet::Ping { .. } => {}
+            Packet::Deliver { message, consumer, count } => {
+                self.on_part(consumer, Some((message.header.id, count)), message.body, true, size)
+            }
+            Packet::DeliverLarge { consumer, count, header, .. } => {
+                self.on_part(consumer, Some((header.id, count)), &[], false, size)
+            }
+            Packet::DeliverChunk { bytes, continues, consumer } => {
+                self.on_part(consumer, None, bytes, !continues, size)
+            }
+            Packet::ConsumerEnded { .. } => self.finish(Some("the broker has ended a consumer".into())),
+            _ => {
+                let pending = self
+                    .pending
+                    .entry(channel)
+                    .or_default()
+                    .pop_front()
+                    .ok_or_else(|| format!("nothing awaits {packet:?}"))?;
+                let error = if let Packet::Exception { code, text, .. } = packet {
+                    text.filter(|_| code != QUEUE_EXISTS)
+                } else {
+                    None
+                };
+                self.on_response(pending, error);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_response(&mut self, pending: Pending, error: Option<String>) {
+        match (pending, error) {
+            (Pending::Send { link, sequence }, error) => {
+                let decision = if error.is_some() { Decision::Rejected } else { Decision::Accepted };
+                self.events.push_back(Event::Outcome {
+                    link,
+                    sequence,
+                    decision,
+                    reason: error.clone().unwrap_or_default(),
+                });
+                error.into_iter().for_each(|error| self.finish(Some(error)));
+            }
+            (_, error @ Some(_)) => self.finish(error),
+            (Pending::Nothing, _) => {}
+            (Pending::Event(event), _) => {
+                self.is_open = true;
+                if let Event::Attached { link, .. } = event
+                    && let Ok((id, _)) = self.consumer(link)
+                {
+                    self.ask(id, 0);
+                }
+                self.events.push_back(event);
+            }
+            (Pending::Ack { consumer, delivery }, _) => {
+                self.events
+                    .extend(self.consumers.get(&consumer).map(|it| Event::Confirmed { link: it.link, delivery }));
+            }
+            (Pending::Close, _) if self.open_sessions > 1 => self.open_sessions -= 1,
+            (Pending::Close, _) => self.finish(None),
+        }
+    }
+}
+
+impl Connection for Core {
+    fn next(&mut self, input: &mut &[u8], now_ms: u64) -> Result<Option<Event>, String> {
+        if !input.is_empty() {
+            self.transport.received_ms = now_ms;
+        }
+        let (mut bytes, mut used) = (std::mem::take(&mut self.input), 0);
+        bytes.extend(std::mem::take(input));
+        // A broker that stops or stalls before it has read the handshake greets in OpenWire.
+        if !self.is_open && !self.transport.is_finished && bytes.get(5..13) == Some(b"ActiveMQ") {
+            self.finish(Some("the broker has not read the handshake".into()));
+        }
+        while self.events.is_empty()
+            && !self.transport.is_finished
+            && let Some(frame) = Frame::decode(&bytes[used..], usize::MAX).map_err(|error| error.to_string())?
+        {
+            used += frame.size;
+            self.on_frame(frame)?;
+        }
+        bytes.drain(..used);
+        self.input = bytes;
+        Ok(self.events.pop_front())
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    fn open_sender(&mut self, link: u64, address: &str, _: Option<&Numbering>) -> Result<(), Lost> {
+        self.senders.insert(link, address.into());
+        Ok(())
+    }
+
+    fn can_send(&self, _link: u64) -> bool {
+        self.is_open && self.transport.can_send()
+    }
+
+    fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
+        let (Outgoing { id, shape, labels, times, body, .. }, mut a, mut b) = (*message, Vec::new(), Vec::new());
+        let (address, routing) = routed(self.senders.get(&link).ok_or_else(|| unknown_link(link))?);
+        let mut properties = PropertyWriter::new(&mut a);
+        properties.put(property::ROUTING_TYPE, Value::Byte(routing));
+        for (name, text) in [
+            (SCHEDULED_DELAY, (times.delay_ms > 0).then(|| times.delay_ms.to_string())),
+            (DUPLICATE_ID, message.has_duplicate_id.then(|| id.to_string())),
+            (property::TYPE, labels.color.map(|color| color.to_string())),
+            (property::GROUP_ID, labels.group.map(|group| group.to_string())),
+            (property::GROUP_SEQUENCE, labels.closes_group.then(|| "-1".into())),
+        ] {
+            text.into_iter().for_each(|text| properties.put_text(name, &[&text]));
+        }
+        let header = Header {
+            address: Some(Text::new(address, &mut b)),
+            kind: kind::BYTES,
+            durable: shape.persistent,
+            priority: shape.priority,
+            expiration: message.expires_wall_ms.unwrap_or(0),
+            properties: properties.finish(),
+            ..Header::default()
+        };
+        let (channel, responds, correlation) =
+            (if message.tx.is_some() { TRANSACTED } else { PLAIN }, !shape.settled, 0);
+        let last = if body.len() <= CHUNK_BYTES {
+            Packet::Send { message: Message { body, header }, responds, correlation }
+        } else {
+            self.write(channel, &Packet::SendLarge { header }, None);
+            for bytes in body.chunks(CHUNK_BYTES) {
+                self.write(
+                    channel,
+                    &Packet::SendChunk { bytes, end: BodyEnd(None), responds: false, correlation },
+                    None,
+                );
+            }
+            Packet::SendChunk { bytes: &[], end: BodyEnd(Some(body.len() as i64)), responds, correlation }
+        };
+        self.write(channel, &last, responds.then_some(Pending::Send { link, sequence: id.sequence }));
+        Ok(true)
+    }
+
+    fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
+        assert!(!receiver.exclusive, "a Core consumer cannot ask to be exclusive");
+        self.last_id += 1;
+        let ((address, routing), id, [a, b, c]) =
+            (routed(receiver.address), self.last_id, &mut <[Vec<u8>; 3]>::default());
+        let channel = if receiver.transacted {
+            TRANSACTED
+        } else if receiver.presettled {
+            PRE_ACKNOWLEDGED
+        } else {
+            PLAIN
+        };
+        let (name, durable) = match (receiver.subscription, &self.client_id) {
+            _ if routing == ANYCAST => (address.into(), true),
+            (Some(name), Some(client)) => ([client, name].map(|part| part.replace('.', r"\.")).join("."), true),
+            _ => (format!("{}-{id}", self.name), false),
+        };
+        let (name, filter) = (Text::new(&name, a), receiver.selector.map(|text| Text::new(text, b)));
+        let queue =
+            NewQueue { address: Text::new(address, c), name, filter: filter.filter(|_| routing == MULTICAST), durable };
+        let attributes = QueueAttributes::default();
+        let create = Packet::CreateQueue {
+            queue,
+            temporary: !durable,
+            responds: true,
+            auto_created: true,
+            routing,
+            max_consumers: -1,
+            purges: false,
+            attributes,
+        };
+        self.write(channel, &create, Some(Pending::Nothing));
+        let consumer = NewConsumer {
+            id,
+            queue: name,
+            filter,
+            browses: receiver.browses,
+            responds: true,
+            priority: receiver.priority.into(),
+        };
+        self.write(
+            channel,
+            &Packet::CreateConsumer { consumer },
+            Some(Pending::Event(Event::Attached { link, temporary: None })),
+        );
+        self.consumers.insert(
+            id,
+            Consumer { link, channel, prefetch: receiver.credit, confirms: receiver.confirms, ..Consumer::default() },
+        );
+        Ok(())
+    }
+
+    fn credit(&self, link: u64) -> Option<u32> {
+        let consumer = self.consumers.values().find(|it| it.link == link && it.channel != PRE_ACKNOWLEDGED)?;
+        Some(consumer.prefetch.saturating_sub(consumer.unacknowledged.len() as u32))
+    }
+
+    fn grant(&mut self, _link: u64, _credit: u32) -> Result<(), Lost> {
+        Ok(())
+    }
+
+    fn drain(&mut self, link: u64) -> Result<(), Lost> {
+        self.events.push_back(Event::Drained { link });
+        Ok(())
+    }
+
+    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
+        let (consumer, it) = self.consumer(link)?;
+        assert!(
+            verdict == Verdict::Accept && tx.is_some() == (it.channel == TRANSACTED),
+            "Core has no {verdict:?} in {tx:?}"
+        );
+        let id = it.unacknowledged.remove(&delivery).ok_or("the delivery is already settled")?;
+        let (channel, responds) = (it.channel, it.confirms && tx.is_none());
+        self.write(
+            channel,
+            &Packet::AcknowledgeOne { consumer, id, responds },
+            responds.then_some(Pending::Ack { consumer, delivery }),
+        );
+        self.ask(consumer, 0);
+        Ok(())
+    }
+
+    fn close_receiver(&mut self, link: u64, _last_seen: Option<u32>) -> Result<(), Lost> {
+        let (consumer, &mut Consumer { channel, .. }) = self.consumer(link)?;
+        self.consumers.remove(&consumer);
+        self.write(
+            channel,
+            &Packet::CloseConsumer { consumer },
+            Some(Pending::Event(Event::LinkEnded { link, error: None })),
+        );
+        Ok(())
+    }
+
+    fn request(&mut self, link: u64, request: &Request<'_>) -> Result<(), Lost> {
+        match request {
+            // Any round trip will do, because a transaction begins with its first work.
+            Request::Declare => {
+                self.last_id += 1;
+                let said = Said::Declared(format!("tx-{}", self.last_id).into());
+                self.write(TRANSACTED, &Packet::XaGetTimeout, Some(Pending::Event(Event::Answer { link, said })));
+            }
+            Request::Discharge(discharge) if discharge.fail => {
+                self.write(TRANSACTED, &Packet::Stop, Some(Pending::Nothing));
+                self.write(
+                    TRANSACTED,
+                    &Packet::Rollback { has_seen_next: false },
+                    Some(Pending::Event(Event::Answer { link, said: Said::Done })),
+                );
+            }
+            Request::Discharge(_) => self.write(
+                TRANSACTED,
+                &Packet::Commit { correlation: Trailing(Some(0)) },
+                Some(Pending::Event(Event::Answer { link, said: Said::Done })),
+            ),
+            _ => unreachable!("this client has no {request:?}"),
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
+        self.consumers.clear();
+        for channel in [PLAIN, TRANSACTED, PRE_ACKNOWLEDGED] {
+            self.write(channel, &Packet::Close, Some(Pending::Close));
+        }
+        Ok(())
+    }
+
+    fn deadline_ms(&self) -> Option<u64> {
+        self.transport.deadline_ms()
+    }
+
+    fn flush(&mut self, now_ms: u64) -> Result<(), Lost> {
+        if self.transport.tick(now_ms)? {
+            self.write(PING_CHANNEL, &Packet::Ping { ttl_ms: self.transport.idle_ms.cast_signed() }, None);
+        }
+        Ok(())
+    }
+
+    fn take_output(&mut self, out: &mut Vec<u8>, limit: usize) -> bool {
+        self.transport.take_output(out, limit)
+    }
+
+    fn is_finished(&self) -> bool {
+        self.transport.is_finished
+    }
+}
