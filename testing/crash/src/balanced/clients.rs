@@ -143,7 +143,7 @@ impl Clients {
         let Some(node) = self.nodes.get(&person.host) else { return };
         let address = match person.protocol {
             Protocol::Amqp => node.amqp,
-            Protocol::OpenWire { .. } => node.openwire,
+            Protocol::OpenWire { .. } | Protocol::Core => node.openwire,
             Protocol::Stomp => node.stomp,
         };
         if socket.connect(address) {

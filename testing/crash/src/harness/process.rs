@@ -108,7 +108,7 @@ impl Setup {
     pub(super) fn address(&self, protocol: Protocol) -> SocketAddr {
         match protocol {
             Protocol::Amqp => self.amqp,
-            Protocol::OpenWire { .. } => self.openwire,
+            Protocol::OpenWire { .. } | Protocol::Core => self.openwire,
             Protocol::Stomp => self.stomp,
         }
     }

@@ -1,4 +1,4 @@
-//! Checks with the stock ActiveMQ client, each on fresh brokers. Their Java side is in `clients/java/openwire`.
+//! Checks with the stock ActiveMQ and Artemis clients, each on fresh brokers. Their Java side is in `clients/java/openwire`.
 
 mod codec;
 mod spring_xa;
@@ -36,11 +36,15 @@ pub(crate) const CHECKS: &[Check] = &[
     ("transit-journal", Size::Sample, transit::from_journal),
     ("spring-starter", Size::Sample, |rig| rig.on_fresh_broker(&["spring"]).map(Some)),
     ("balanced", Size::Sample, balanced),
+    ("core-jms", Size::Sample, core_jms),
+    ("core-starter", Size::Sample, |rig| rig.on_fresh_broker(&["core-spring"]).map(Some)),
     ("transit-postgres", Size::Full, transit::from_postgres),
     ("failover-cuts", Size::Full, |rig| rig.on_fresh_broker(&["cuts"]).map(Some)),
     ("classic-tests", Size::Full, classic_tests),
     ("classic-drain", Size::OnRequest, classic_drain),
-    ("spring-xa", Size::OnRequest, spring_xa::survives_kills),
+    ("spring-xa", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::OpenWire)),
+    ("core-xa-kills", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::Core)),
+    ("core-xa-takeovers", Size::OnRequest, |rig| spring_xa::run(rig, spring_xa::Mode::CoreWithStandby)),
 ];
 
 /// Starts the brokers and the Java programs of the checks.
@@ -125,6 +129,12 @@ fn classic_tests(rig: &Rig<'_>) -> Outcome {
         passed += rig.on_fresh_broker(&["classic", class])?.lines().last().unwrap_or_default().parse::<u32>()?;
     }
     Ok(Some(format!("all {passed} of Classic's tests pass")))
+}
+
+fn core_jms(rig: &Rig<'_>) -> Outcome {
+    let broker = rig.single_broker(&[("PACKHORSE_BROKER__SHARDS", "2".into())])?;
+    broker.operate(&["queue", "create", "full", "--max-messages", "10"])?;
+    rig.java(&broker, &["core"]).map(Some)
 }
 
 fn classic_drain(rig: &Rig<'_>) -> Outcome {

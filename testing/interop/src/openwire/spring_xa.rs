@@ -10,11 +10,26 @@ use serde_json::json;
 
 /// Orders that wait at the start of a round, so that the kill finds the application at work.
 const BACKLOG: usize = 400;
+const CLASSIC_STARTER: &str = "org.springframework.boot.autoconfigure.jms.activemq.ActiveMQAutoConfiguration";
 
-pub(super) fn survives_kills(rig: &Rig<'_>) -> Outcome {
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    OpenWire,
+    Core,
+    /// The store is PostgreSQL, and each kill of the broker is a take-over on another port.
+    CoreWithStandby,
+}
+
+pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
     let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else { return Ok(None) };
-    let (port, log) = (ReservedPort::any(), tempfile::tempdir()?);
-    let mut broker = rig.broker(&[("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())])?;
+    let (ports, log) = ([ReservedPort::any(), ReservedPort::any()], tempfile::tempdir()?);
+    let store = (mode == Mode::CoreWithStandby).then(|| database.create_database("broker"));
+    let start = |port: &ReservedPort| {
+        let mut settings = vec![("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())];
+        settings.extend(store.clone().map(|url| ("PACKHORSE_STORE__URL", url)));
+        rig.broker(&settings).map_err(|error| error.to_string())
+    };
+    let (mut broker, mut takeovers) = (start(&ports[0])?, 0);
     broker.operate(&["queue", "create", "orders", "--max-deliveries", "0"])?;
     // Many kills in a row must not turn an order into a dead letter.
     let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
@@ -26,20 +41,49 @@ pub(super) fn survives_kills(rig: &Rig<'_>) -> Outcome {
         format!("--spring.datasource.password={PASSWORD}"),
         format!("--narayana.log-dir={}", log.path().display()),
     ]);
-    let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills)?;
+    if mode != Mode::OpenWire {
+        // The checks' own class path has the Artemis starter.
+        let at = example.arguments.iter().position(|it| it == "-cp").ok_or("the example has no class path")? + 1;
+        example.arguments[at].extend([":", &rig.java.arguments[at]]);
+        let standby = store.as_ref().map(|_| format!(",tcp://{}", ports[1].address())).unwrap_or_default();
+        example.arguments.extend([
+            format!("--spring.autoconfigure.exclude={CLASSIC_STARTER}"),
+            format!("--spring.artemis.broker-url=(tcp://{}{standby})", broker.listener("openwire")?),
+        ]);
+    }
+    let strike = |broker: &mut Broker| {
+        if store.is_none() {
+            return broker.kill_and_restart();
+        }
+        takeovers += 1;
+        let port = &ports[takeovers % 2];
+        std::thread::scope(|scope| {
+            let standby = scope.spawn(|| start(port));
+            crate::broker::pause(std::time::Duration::from_secs(2));
+            broker.kill()?;
+            standby.join().expect("a start does not panic").map(|standby| *broker = standby)
+        })
+    };
+    let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills, strike)?;
     let exports = broker.nodes().iter().map(|node| export(node, "shipments")).collect::<Result<Vec<_>>>()?;
     let shipments = exports.iter().flatten().map(|message| message["body"].as_str().map(String::from));
     check_each_once("rows", database.query("SELECT item FROM orders"), orders)?;
     check_each_once("shipments", shipments.map(Option::unwrap_or_default).collect(), orders)?;
     Ok(Some(format!(
-        "{} kills, {in_doubt} with branches in doubt: {orders} orders, rows and messages agree",
+        "{} kills, {takeovers} take-overs, {in_doubt} with branches in doubt: {orders} orders, rows and messages agree",
         rig.kills
     )))
 }
 
 /// Kills the application, the broker and both in turn, and then lets the application finish. Returns the number of
 /// orders, and of kills after which the broker had prepared branches.
-fn work(example: &Recipe, broker: &mut Broker, database: &Postgres, kills: u32) -> Result<(usize, u32)> {
+fn work(
+    example: &Recipe,
+    broker: &mut Broker,
+    database: &Postgres,
+    kills: u32,
+    mut strike: impl FnMut(&mut Broker) -> Result<(), String>,
+) -> Result<(usize, u32)> {
     let count = |rows: &str| database.query(&format!("SELECT count(*) FROM {rows}")).concat().parse::<usize>();
     let (mut application, mut orders, mut in_doubt) = (Jvm::start(example, &[])?, 0, 0);
     until("the table", || application.check_alive().and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0)))?;
@@ -55,7 +99,7 @@ fn work(example: &Recipe, broker: &mut Broker, database: &Postgres, kills: u32) 
             application.process.kill()?;
         }
         if kills_broker {
-            broker.kill_and_restart()?;
+            strike(broker)?;
         }
         in_doubt += u32::from(has_prepared(broker)?);
         if kills_application {

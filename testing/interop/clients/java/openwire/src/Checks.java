@@ -31,7 +31,9 @@ public final class Checks {
         case "conversions" -> Conversions.run();
         case "send" -> Samples.send(session(openWire("")), arguments[1]);
         case "receive" -> Samples.receive(session(openWire("")), arguments[1]);
-        case "spring" -> SpringStarter.run();
+        case "spring" -> SpringStarter.run("activemq", "artemis.Artemis");
+        case "core-spring" -> SpringStarter.run("artemis", "activemq.ActiveMQ");
+        case "core" -> CoreJms.run();
         case "balanced" -> Balanced.run();
         case "cuts" -> FailoverCuts.run();
         case "drain" -> ClassicDrain.run(new File(arguments[1]));

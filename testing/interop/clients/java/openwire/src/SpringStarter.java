@@ -9,11 +9,12 @@ import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.jms.annotation.JmsListener;
 import org.springframework.jms.core.JmsTemplate;
 
-/** An application on spring-boot-starter-activemq whose only broker setting is the URL. */
+/** An application on the ActiveMQ or the Artemis starter whose only broker setting is the URL. */
 @EnableAutoConfiguration
 public class SpringStarter {
-  static void run() throws JMSException {
-    try (var context = SpringApplication.run(SpringStarter.class, "--spring.activemq.broker-url=" + Checks.OPENWIRE,
+  static void run(String starter, String excluded) throws JMSException {
+    try (var context = SpringApplication.run(SpringStarter.class, "--spring." + starter + ".broker-url=" + Checks.OPENWIRE,
+        "--spring.autoconfigure.exclude=org.springframework.boot.autoconfigure.jms." + excluded + "AutoConfiguration",
         "--spring.main.banner-mode=off", "--logging.level.root=off")) {
       JmsTemplate jms = context.getBean(JmsTemplate.class);
       jms.setReceiveTimeout(Checks.TIMEOUT_MS);
