@@ -1,4 +1,4 @@
-//! B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis. The load is `peers/OpenWireLoad.java`.
+//! B3 and B6 with a stock JMS client, beside Classic and Artemis. The load is `peers/JmsLoad.java`.
 
 use crate::stats::{print_target, report};
 use crate::system::{System, listener, text};
@@ -9,7 +9,7 @@ use std::process::Command;
 
 const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
 /// Each case's name, workers, and messages per XA branch.
-const CASES: [(&str, u32, u32); 3] = [("B3", 64, 0), ("B6-xa", 64, 1), ("B6-xa-10", 16, 10)];
+const CASES: [(&str, u32, u32); 4] = [("B2", 1, 0), ("B3", 64, 0), ("B6-xa", 64, 1), ("B6-xa-10", 16, 10)];
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -22,6 +22,9 @@ pub(crate) struct Options {
     /// The other brokers; none if the option has no value
     #[arg(long, num_args = 0..=1, value_delimiter = ',', default_value = "classic,artemis")]
     with: Vec<String>,
+    /// Use the Artemis Core client, which can also run B2; combine with `--with artemis-embedded`
+    #[arg(long)]
+    core: bool,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -44,7 +47,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         systems.push(System::peer(Path::new(PEERS), name)?);
     }
     let is_chosen = |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
-    for (name, workers, batch) in CASES.into_iter().filter(|(name, ..)| is_chosen(*name)) {
+    for (name, workers, batch) in
+        CASES.into_iter().filter(|(name, ..)| is_chosen(*name) && (options.core || *name != "B2"))
+    {
         let mut rounds = vec![vec![0.0; systems.len()]; options.rounds.into()];
         for (round, rates) in rounds.iter_mut().enumerate() {
             for (index, system) in systems.iter().enumerate().cycle().skip(round).take(systems.len()) {
@@ -69,5 +74,11 @@ fn measure(options: &Options, system: &System, workers: u32, batch: u32) -> Resu
     // A peer has only one port.
     let address = if system.is_peer() { broker.amqp.clone() } else { listener(dir.path(), "openwire")? };
     let numbers = [workers.into(), batch.into(), options.warm_up, options.seconds].map(|number| number.to_string());
-    Ok(text(Command::new(Path::new(PEERS).join("classic")).args(["load", &address]).args(numbers))?.trim().parse()?)
+    Ok(text(
+        Command::new(Path::new(PEERS).join(if options.core { "artemis-embedded" } else { "classic" }))
+            .args(["load", &address])
+            .args(numbers),
+    )?
+    .trim()
+    .parse()?)
 }

@@ -42,7 +42,12 @@ fn packhorse(options: &Options, generator: &Path, case: &Case) -> Result<Row> {
     primary.set("synchronous_standby_names", "ANY 1 (*)");
     primary.until("SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'");
     rustix::fs::sync();
-    options.measure(generator, &options.packhorse(&primary), case, &Times { warm_up: options.seconds, ..options.times() })
+    options.measure(
+        generator,
+        &options.packhorse(&primary),
+        case,
+        &Times { warm_up: options.seconds, ..options.times() },
+    )
 }
 
 /// The clients use the third node, where they also declare the queues, so that it leads them.

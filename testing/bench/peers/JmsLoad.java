@@ -1,33 +1,37 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import jakarta.jms.BytesMessage;
+import jakarta.jms.CompletionListener;
 import jakarta.jms.Connection;
+import jakarta.jms.ConnectionFactory;
 import jakarta.jms.JMSException;
+import jakarta.jms.Message;
 import jakarta.jms.MessageConsumer;
 import jakarta.jms.MessageProducer;
 import jakarta.jms.Queue;
 import jakarta.jms.Session;
 import jakarta.jms.XAConnection;
+import jakarta.jms.XAConnectionFactory;
 import jakarta.jms.XASession;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.LongAdder;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
-import org.apache.activemq.ActiveMQConnectionFactory;
-import org.apache.activemq.ActiveMQXAConnectionFactory;
-import org.apache.activemq.command.ActiveMQQueue;
-import org.apache.activemq.command.XATransactionId;
+import javax.transaction.xa.Xid;
 
 /**
- * Scenarios B3 and B6 with the stock activemq-client and its default settings. Prints the messages received per second.
+ * B2, B3 and B6 with activemq-client, or with -Dcore=true the Artemis client. Prints the messages received per second.
  *
  * <p>Arguments: HOST:PORT WORKERS BATCH WARM-UP-SECONDS SECONDS. With a batch of 0, the workers send persistent messages
  * one at a time to eight consumers. Otherwise pairs of workers pass batches to each other with two-phase commit.
+ * A single worker keeps 1,024 messages in flight.
  */
-public final class OpenWireLoad {
+public final class JmsLoad {
+  private static final boolean CORE = Boolean.getBoolean("core");
   private static final byte[] BODY = new byte[1024];
   private static final int QUEUES = 8;
   private static final int MESSAGES_PER_WORKER = 100;
@@ -40,9 +44,7 @@ public final class OpenWireLoad {
 
   private record Forwarder(XASession session, MessageConsumer consumer, MessageProducer producer) {
     void branch(int receives, int sends) throws JMSException, XAException {
-      var xid = new XATransactionId();
-      xid.setGlobalTransactionId(Long.toString(BRANCHES.incrementAndGet()).getBytes(UTF_8));
-      xid.setBranchQualifier(new byte[1]);
+      var xid = new Branch(1, Long.toString(BRANCHES.incrementAndGet()).getBytes(UTF_8), new byte[1]);
       XAResource resource = session.getXAResource();
       resource.start(xid, XAResource.TMNOFLAGS);
       for (int i = 0; i < receives; i++) {
@@ -58,8 +60,47 @@ public final class OpenWireLoad {
     }
   }
 
+  private record Branch(int getFormatId, byte[] getGlobalTransactionId, byte[] getBranchQualifier) implements Xid { }
+
+  private record Window(Semaphore free) implements CompletionListener {
+    @Override
+    public void onCompletion(Message message) {
+      free.release();
+    }
+
+    @Override
+    public void onException(Message message, Exception error) {
+      error.printStackTrace();
+      System.exit(1);
+    }
+  }
+
+  /** Only one of the two clients is on the class path. */
+  private static <T> T create(Class<T> type, String name, String argument) {
+    try {
+      String prefix = CORE ? "org.apache.activemq.artemis.jms.client." : "org.apache.activemq.";
+      return type.cast(Class.forName(prefix + name).getConstructor(String.class).newInstance(argument));
+    } catch (ReflectiveOperationException error) {
+      throw new IllegalStateException(error);
+    }
+  }
+
+  /** Without a confirmation window, the Artemis client reports a send as complete before the broker has it. */
+  private static Step pipeline(String url) throws JMSException {
+    session(url).createConsumer(queue(0)).setMessageListener(message -> RECEIVED.increment());
+    Session session = session(url + "?confirmationWindowSize=1048576");
+    MessageProducer producer = session.createProducer(queue(0));
+    var window = new Window(new Semaphore(1024));
+    return () -> {
+      BytesMessage message = session.createBytesMessage();
+      message.writeBytes(BODY);
+      window.free().acquireUninterruptibly();
+      producer.send(message, window);
+    };
+  }
+
   private static Step forwarder(String url, int worker, int batch) throws JMSException, XAException {
-    XAConnection connection = new ActiveMQXAConnectionFactory(url).createXAConnection();
+    XAConnection connection = create(XAConnectionFactory.class, "ActiveMQXAConnectionFactory", url).createXAConnection();
     connection.start();
     XASession session = connection.createXASession();
     var forwarder = new Forwarder(session, session.createConsumer(queue(worker)), session.createProducer(queue(worker ^ 1)));
@@ -77,13 +118,13 @@ public final class OpenWireLoad {
   }
 
   private static Session session(String url) throws JMSException {
-    Connection connection = new ActiveMQConnectionFactory(url).createConnection();
+    Connection connection = create(ConnectionFactory.class, "ActiveMQConnectionFactory", url).createConnection();
     connection.start();
     return connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
   }
 
   private static Queue queue(int number) {
-    return new ActiveMQQueue("bench-" + number);
+    return create(Queue.class, CORE ? "ActiveMQQueue" : "command.ActiveMQQueue", "bench-" + number);
   }
 
   private static void send(Session session, MessageProducer producer) throws JMSException {
@@ -116,7 +157,7 @@ public final class OpenWireLoad {
     int batch = Integer.parseInt(arguments[2]);
     List<Step> steps = new ArrayList<>();
     for (int worker = 0; worker < Integer.parseInt(arguments[1]); worker++) {
-      steps.add(batch == 0 ? sender(url, worker) : forwarder(url, worker, batch));
+      steps.add(arguments[1].equals("1") ? pipeline(url) : batch == 0 ? sender(url, worker) : forwarder(url, worker, batch));
     }
     steps.forEach(step -> new Thread(() -> repeat(step)).start());
     sleep(arguments[3]);
