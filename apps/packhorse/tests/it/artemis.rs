@@ -15,11 +15,16 @@ impl Client {
         Client(socket)
     }
 
-    /// Returns the type of the exception, if that is the response.
-    fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
+    fn tell(&mut self, channel: i64, packet: &Packet<'_>) {
         let mut bytes = Vec::new();
         packet.encode(channel, &mut bytes);
-        self.0.write_all(&std::mem::take(&mut bytes)).unwrap();
+        self.0.write_all(&bytes).unwrap();
+    }
+
+    /// Returns the type of the exception, if that is the response.
+    fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
+        self.tell(channel, packet);
+        let mut bytes = Vec::new();
         loop {
             match Frame::decode(&bytes, usize::MAX).unwrap().map(|frame| frame.packet) {
                 None => assert_eq!((&self.0).take(1).read_to_end(&mut bytes).unwrap(), 1),
@@ -90,6 +95,24 @@ fn a_core_client_has_only_the_rights_of_its_login() {
     assert!(admin("connection list --json").contains("\"core\""));
     admin("user remove ann");
     client.0.read_to_end(&mut Vec::new()).unwrap();
+}
+
+#[test]
+fn reconnects_without_a_reattach_dead_letter_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_with_admin(dir.path());
+    let admin = |line: &str| online(&broker, "admin", line).unwrap();
+    admin("queue create q --max-deliveries 1");
+    admin("send q healthy");
+    let (mut client, mut buffer) = (Client::connect(&broker), Vec::new());
+    client.call(PING_CHANNEL, &Packet::SubscribeTopology { is_server: false, version: VERSION + 1 });
+    assert_eq!(client.log_in(10, "admin", "hunter2"), None);
+    let consumer = NewConsumer { queue: Text::new("q", &mut buffer), responds: true, ..NewConsumer::default() };
+    assert_eq!(client.call(10, &Packet::CreateConsumer { consumer }), None);
+    client.tell(10, &Packet::Start);
+    assert_eq!(client.call(10, &Packet::ConsumerCredit { consumer: 0, bytes: 1 }), None);
+    drop(client);
+    assert_eq!(admin("receive q --count 1").trim(), "healthy");
 }
 
 #[test]

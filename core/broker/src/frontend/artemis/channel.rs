@@ -22,7 +22,6 @@ pub(super) struct Channel {
     pub(super) replies: Replies,
     pub(super) sender: Sender,
     pub(super) consumers: Consumers,
-    pub(super) is_jms: bool,
     /// It only waits for its last responses.
     pub(super) is_closed: bool,
     work: Work,
@@ -69,7 +68,6 @@ impl Channel {
             replies: Replies::new(link),
             sender: Sender::default(),
             consumers: Consumers::new(new.pre_acknowledge),
-            is_jms: false,
             is_closed: false,
             work: Work::new(new),
             confirmations: Confirmations::new(new.confirmation_window, has_reconnected),
@@ -101,10 +99,10 @@ impl Channel {
         !self.work.holds_acks() || !self.consumers.all.values().any(|it| it.has_held() || it.has_unacknowledged())
     }
 
-    fn correlation(&self, packet: &Packet<'_>) -> Option<i64> {
+    fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
         if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
             // `Message.acknowledge` does not wait, and an old client would take the response for that of its next call.
-            return (!self.is_jms || self.work.transacts_sends || self.has_blocking_acks).then_some(UNCORRELATED);
+            return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks).then_some(UNCORRELATED);
         }
         packet.correlation()
     }
@@ -116,7 +114,7 @@ impl Channel {
         names: &mut Destinations,
         packet: &Packet<'_>,
     ) -> Result<Reply, Stop> {
-        let (id, confirm) = (self.link.link, self.correlation(packet).map(|_| self.replies.receipt().tag));
+        let (id, confirm) = (self.link.link, self.correlation(shared, packet).map(|_| self.replies.receipt().tag));
         match *packet {
             Packet::Send { ref message, .. } => {
                 self.sender.open_relay(broker, shared, id, &message.header)?;
@@ -172,6 +170,7 @@ impl Channel {
                 return result;
             }
             Packet::CreateConsumer { ref consumer } => {
+                shared.has_reconnected |= !consumer.responds;
                 self.consumers.create(broker, shared, names, id, consumer)?;
                 if consumer.responds {
                     return names.describe_queue(broker, shared, &mut self.replies, &consumer.queue.to_string());
@@ -263,7 +262,7 @@ impl Channel {
                 names.describe_queue(broker, shared, replies, &name)
             }
             Packet::QueryAddress { address } => names.describe_address(broker, shared, replies, &address.to_string()),
-            Packet::DeleteQueue { name } => names.delete(broker, shared, replies, &name.to_string(), self.is_jms),
+            Packet::DeleteQueue { name } => names.delete(broker, shared, replies, &name.to_string()),
             // An anycast address exists with its queue.
             Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => Ok(Reply::DONE),
             Packet::CreateAddress { address, .. } => {
@@ -290,7 +289,7 @@ impl Channel {
                     (temporary, auto_created, false, !responds);
                 new.is_durable &= !temporary;
                 // A JMS producer would recreate a missing temporary queue, and send where nobody reads.
-                if temporary && self.is_jms && self.queried == Some(DuplicateId::of(new.name.as_bytes())) {
+                if temporary && shared.is_jms && self.queried == Some(DuplicateId::of(new.name.as_bytes())) {
                     return refuse(
                         ErrorKind::NotFound,
                         format!("the temporary queue \"{}\" has ended", clip(&new.name)),
@@ -309,7 +308,8 @@ impl Channel {
     /// Responds to a packet that has run, whose frame had `size` bytes.
     pub(super) fn respond(&mut self, shared: &mut Shared, packet: &Packet<'_>, size: usize, reply: Reply) {
         if let Reply::After(answers) = reply {
-            self.replies.owe(shared, self.correlation(packet), answers);
+            let correlation = self.correlation(shared, packet);
+            self.replies.owe(shared, correlation, answers);
         }
         if let Some(confirmation) = self.confirmations.as_mut().and_then(|it| it.count(packet, size)) {
             self.replies.give(shared, &confirmation);
@@ -344,7 +344,7 @@ impl Channel {
             }
             _ => {}
         }
-        self.correlation(packet)
+        self.correlation(shared, packet)
             .map_or(Reply::Given, |correlation| self.replies.give(shared, &exception(code, error, correlation)))
     }
 

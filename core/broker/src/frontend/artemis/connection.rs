@@ -133,7 +133,7 @@ impl Connection {
         let result = match packet {
             _ if let Some(failure) = failure => Err(failure),
             Packet::Metadata { key, value, .. } | Packet::UniqueMetadata { key, value, .. } => {
-                channel.is_jms |= key == "jms-session";
+                shared.is_jms |= key == "jms-session";
                 login
                     .on_metadata(broker, shared, (key, value), matches!(packet, Packet::UniqueMetadata { .. }))
                     .map(|()| Reply::DONE)

@@ -464,7 +464,6 @@ impl Destinations {
         shared: &mut Shared,
         replies: &Replies,
         name: &str,
-        is_jms: bool,
     ) -> Result<Reply, Stop> {
         let Source { name, subscription, is_temporary, .. } = self.require(broker, shared, name)?;
         match subscription {
@@ -482,7 +481,7 @@ impl Destinations {
                 shared.end_link(broker, own.owner, CloseReason::Clean);
                 operate(broker, shared, replies, Operation::Barrier)
             }
-            None if is_jms || is_temporary => refuse(
+            None if shared.is_jms || is_temporary => refuse(
                 ErrorKind::NotFound,
                 format!("\"{name}\" is neither a subscription nor this connection's temporary queue"),
             ),

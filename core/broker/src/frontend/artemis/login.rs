@@ -35,6 +35,8 @@ pub(super) struct Login {
     /// How long the client may be silent. 0 means forever.
     ttl_ms: Option<u64>,
     is_encrypted: bool,
+    /// The highest version that the client speaks.
+    client_version: i32,
     /// What the client was last told.
     topology: Option<Topology>,
 }
@@ -52,6 +54,8 @@ impl Login {
             );
             return Err(Stop::Failed(INCOMPATIBLE_VERSION, Error::new(ErrorKind::NotImplemented, text)));
         }
+        // Newer clients do not try to reattach. They restore a session with the version that it had negotiated.
+        shared.has_reconnected |= new.version < self.client_version;
         let (user, password) = (new.user.as_deref(), new.password.as_deref());
         let credentials = Some(DuplicateId::of(format!("{user:?}{password:?}").as_bytes()));
         if !shared.session.peer.is_authenticated {
@@ -112,6 +116,7 @@ impl Login {
 
     /// Names this node without an address, so that the client keeps the one that it has dialed.
     pub(super) fn on_subscribe(&mut self, broker: &Broker<'_>, shared: &mut Shared, version: i32) {
+        self.client_version = version;
         let node = format!("{:032x}", u128::from_be_bytes(broker.env().id.0));
         let (event, version) = (broker.env().wall_ms, version.min(VERSION));
         let member = Topology { node, event, is_last: true, version, ..Topology::default() };

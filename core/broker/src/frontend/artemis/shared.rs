@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(super) failure: Option<Stop>,
     /// The client continues after a lost connection.
     pub(super) has_reconnected: bool,
+    /// The JMS client says so on its first session.
+    pub(super) is_jms: bool,
     /// The channels and ids of the consumers that wait for space in the output.
     pub(super) turns: VecDeque<(u32, i64)>,
     /// The number of the latest delivery. It starts at random, so that an acknowledgement from before a reconnect matches none.
@@ -67,6 +69,7 @@ impl Shared {
             opened: None,
             failure: None,
             has_reconnected: false,
+            is_jms: false,
             turns: VecDeque::new(),
             last_delivery: (seed >> 2).cast_signed(),
             excess_bytes: 0,

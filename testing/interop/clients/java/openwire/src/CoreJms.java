@@ -207,6 +207,9 @@ final class CoreJms {
 
   private static void shared(JMSContext context, Queue queue) throws JMSException {
     Topic topic = context.createTopic("news");
+    fill(context, queue, "kept");
+    assertThrows(InvalidDestinationRuntimeException.class, () -> context.unsubscribe(queue.getQueueName()));
+    expect(context.createConsumer(queue), "kept1");
     try (JMSContext one = core("&consumerWindowSize=0").createContext(); JMSContext two = core("&consumerWindowSize=0").createContext()) {
       var first = List.of(one.createSharedConsumer(topic, "s"), one.createSharedDurableConsumer(topic, "s"));
       var second = List.of(two.createSharedConsumer(topic, "s"), two.createSharedDurableConsumer(topic, "s"));
