@@ -329,9 +329,9 @@ impl<'a> Broker<'a> {
                 let event = self.on_temporary_created(queue, alias);
                 self.announce(event, deliver);
             }
-            LinksMail::QueueDeleted(queue) => {
+            LinksMail::QueueDeleted(queue, name) => {
                 self.links.browsers.on_queue_deleted(self.cx, queue);
-                let event = self.on_queue_deleted(queue);
+                let event = self.on_queue_deleted(queue, &name);
                 self.announce(event, deliver);
                 self.links.tell_producers(self.cx, queue, || Answer::Ended(Error::deleted_queue(queue)))
             }

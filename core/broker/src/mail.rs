@@ -266,7 +266,7 @@ pub(crate) enum LinksMail {
         input: Box<HomeInput>,
         replays: bool,
     },
-    QueueDeleted(QueueId),
+    QueueDeleted(QueueId, QueueName),
     QueueChanged(QueueId),
     /// To each shard in turn: look for a producer of this unused queue.
     Probe(QueueId),

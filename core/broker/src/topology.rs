@@ -337,7 +337,7 @@ impl Topology {
         Topology::settle(cx, id);
         if id.is_transient() {
             // Its shard tells all others directly.
-            return cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id)));
+            return cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
         }
         if cx.shard() == REGISTRY {
             cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
@@ -347,7 +347,7 @@ impl Topology {
         if cx.owns(id) {
             cx.outbox.info(format!("{} \"{}\" deleted (id {id})", id.kind(), queue.name));
         }
-        cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id)));
+        cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
     }
 
     fn settle(cx: &mut Context, id: QueueId) {

@@ -1,4 +1,4 @@
-//! Tells connections about new queues and about temporary destinations, for wildcard consumers and advisories.
+//! Tells connections about destinations that begin and end, for wildcard consumers and advisories.
 
 use super::{Broker, Event, TemporaryService};
 use crate::error::Error;
@@ -22,8 +22,16 @@ pub(crate) struct TemporaryInfo {
 
 #[derive(Clone, Debug)]
 pub(crate) enum DirectoryEvent {
-    QueueCreated(QueueName),
-    Temporary { about: TemporaryInfo, exists: bool },
+    /// A queue or topic that is not temporary.
+    Ordinary {
+        name: QueueName,
+        is_topic: bool,
+        exists: bool,
+    },
+    Temporary {
+        about: TemporaryInfo,
+        exists: bool,
+    },
 }
 
 /// Which destinations a connection wants to hear of.
@@ -33,11 +41,13 @@ pub(crate) enum Watch<'a> {
     Queues { patterns: &'a [Pattern], browses: bool },
     /// The temporary destinations that its user may see.
     Temporaries,
+    /// The queues and topics on which its user has a right.
+    Ordinary,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DirectoryWatch {
-    of_queues: SortedMap<ConnectionId, Principal>,
+    of_ordinary: SortedMap<ConnectionId, Principal>,
     of_temporaries: SortedMap<ConnectionId, Principal>,
     /// The temporary destinations of all shards.
     temporaries: SortedMap<QueueId, TemporaryInfo>,
@@ -45,17 +55,23 @@ pub(super) struct DirectoryWatch {
 
 impl DirectoryWatch {
     pub(super) fn len(&self) -> usize {
-        self.of_queues.len() + self.of_temporaries.len() + self.temporaries.len()
+        self.of_ordinary.len() + self.of_temporaries.len() + self.temporaries.len()
     }
 
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.of_queues.remove(&connection);
+        self.of_ordinary.remove(&connection);
         self.of_temporaries.remove(&connection);
     }
 }
 
-fn is_ordinary(queue: &&QueueDefinition) -> bool {
-    queue.id.kind() == QueueKind::Queue && !queue.id.is_transient()
+fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEvent> {
+    let is_topic = id.kind() == QueueKind::Topic;
+    let is_ordinary = (is_topic || id.kind() == QueueKind::Queue) && !id.is_transient();
+    is_ordinary.then(|| DirectoryEvent::Ordinary { name: name.clone(), is_topic, exists })
+}
+
+fn existing(queue: &QueueDefinition) -> Option<DirectoryEvent> {
+    ordinary(queue.id, &queue.name, true)
 }
 
 impl Broker<'_> {
@@ -66,25 +82,34 @@ impl Broker<'_> {
         user: &Principal,
         what: Watch<'_>,
     ) -> Result<Vec<DirectoryEvent>, Error> {
+        if let Watch::Ordinary = what {
+            self.links.directory.of_ordinary.insert(connection, user.clone());
+            let directory = self.topology.directory();
+            let all = directory.queues().chain(directory.topics(None)).filter_map(existing);
+            return Ok(all.filter(|event| self.may_see(user, event)).collect());
+        }
         let Watch::Queues { patterns, browses } = what else {
             self.links.directory.of_temporaries.insert(connection, user.clone());
             let elsewhere = self.links.temporaries.index.except(self.cx.storage.broker_id());
-            let visible =
-                self.links.directory.temporaries.values().chain(elsewhere).filter(|about| self.may_see(user, about));
-            return Ok(visible.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true }).collect());
+            let all = self.links.directory.temporaries.values().chain(elsewhere);
+            let events = all.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true });
+            return Ok(events.filter(|event| self.may_see(user, event)).collect());
         };
         let right = if browses { Right::Browse } else { Right::Receive };
         patterns.iter().try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
         if !browses {
-            self.links.directory.of_queues.insert(connection, user.clone());
+            self.links.directory.of_ordinary.insert(connection, user.clone());
         }
-        let names = self.topology.directory().queues().filter(is_ordinary).map(|queue| &queue.name);
-        let matching = names.filter(|name| patterns.iter().any(|pattern| pattern.matches(name.as_str())));
-        Ok(matching.cloned().map(DirectoryEvent::QueueCreated).collect())
+        let queues = self.topology.directory().queues();
+        let matching = queues.filter(|queue| patterns.iter().any(|pattern| pattern.matches(queue.name.as_str())));
+        Ok(matching.filter_map(existing).collect())
     }
 
-    /// Returns whether advisories tell `user` of a temporary destination.
-    fn may_see(&self, user: &Principal, temporary: &TemporaryInfo) -> bool {
+    fn may_see(&self, user: &Principal, event: &DirectoryEvent) -> bool {
+        let temporary = match event {
+            DirectoryEvent::Ordinary { name, .. } => return !self.cx.access.rights(user, name.as_str()).is_empty(),
+            DirectoryEvent::Temporary { about, .. } => about,
+        };
         let is_own = temporary.creator.as_ref() == user.user() && self.cx.may_use_temporary(user, &temporary.name);
         is_own || self.cx.access.role(user) == Some(Role::Admin)
     }
@@ -103,7 +128,7 @@ impl Broker<'_> {
     }
 
     pub(super) fn on_queue_created(&self, id: QueueId) -> Option<DirectoryEvent> {
-        Some(DirectoryEvent::QueueCreated(self.topology.directory().by_id(id).filter(is_ordinary)?.name.clone()))
+        existing(self.topology.directory().by_id(id)?)
     }
 
     pub(super) fn on_temporary_created(&mut self, id: QueueId, alias: Option<Arc<str>>) -> Option<DirectoryEvent> {
@@ -119,8 +144,8 @@ impl Broker<'_> {
         Some(DirectoryEvent::Temporary { about: info, exists: true })
     }
 
-    pub(super) fn on_queue_deleted(&mut self, id: QueueId) -> Option<DirectoryEvent> {
-        let info = self.links.directory.temporaries.remove(&id)?;
+    pub(super) fn on_queue_deleted(&mut self, id: QueueId, name: &QueueName) -> Option<DirectoryEvent> {
+        let Some(info) = self.links.directory.temporaries.remove(&id) else { return ordinary(id, name, false) };
         // A client that has reconnected may have created it again already.
         if self.topology.temporary(&info.name).is_some() {
             return None;
@@ -137,11 +162,11 @@ impl Broker<'_> {
         mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let Some(event) = event else { return };
-        let (watchers, about) = match &event {
-            DirectoryEvent::QueueCreated(_) => (&self.links.directory.of_queues, None),
-            DirectoryEvent::Temporary { about, .. } => (&self.links.directory.of_temporaries, Some(about)),
+        let watchers = match &event {
+            DirectoryEvent::Ordinary { .. } => &self.links.directory.of_ordinary,
+            DirectoryEvent::Temporary { .. } => &self.links.directory.of_temporaries,
         };
-        let told = watchers.iter().filter(|(_, user)| about.is_none_or(|about| self.may_see(user, about)));
+        let told = watchers.iter().filter(|(_, user)| self.may_see(user, &event));
         for connection in told.map(|(connection, _)| *connection).collect::<Vec<_>>() {
             deliver(self, connection, Event::Directory(event.clone()));
         }

@@ -128,8 +128,12 @@ impl Connection {
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
-            Event::Directory(DirectoryEvent::QueueCreated(name)) => self.extend_wildcards(broker, &name),
-            Event::Directory(DirectoryEvent::Temporary { about, exists }) => self.advise_all(broker, &about, exists),
+            Event::Directory(event) => {
+                if let DirectoryEvent::Ordinary { name, is_topic: false, exists: true } = &event {
+                    self.extend_wildcards(broker, name);
+                }
+                self.advise_all(broker, &event);
+            }
             Event::ClientId(_) | Event::Login(_) | Event::AccessChanged | Event::Superseded | Event::Peer(_) => {}
         }
         self.resume(broker, was_stalled);

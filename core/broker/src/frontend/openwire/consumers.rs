@@ -194,7 +194,7 @@ impl Connection {
         if !patterns.is_empty() {
             let watch = Watch::Queues { patterns: &patterns, browses: info.browser };
             for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
-                if let DirectoryEvent::QueueCreated(name) = event {
+                if let DirectoryEvent::Ordinary { name, .. } = event {
                     members.push(queue(&name));
                 }
             }

@@ -1,4 +1,4 @@
-//! Creating and deleting destinations, and the advisories by which clients learn of temporary ones.
+//! Creating and deleting destinations, and the advisories by which clients learn of them.
 
 use super::links::Owner;
 use super::members::{self, Member};
@@ -8,9 +8,9 @@ use super::{Connection, Key};
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
-use crate::links::{Broker, DirectoryEvent, LinkSpec, Operation, Producer, TemporaryInfo, Watch};
+use crate::links::{Broker, DirectoryEvent, LinkSpec, Operation, Producer, Watch};
 use crate::mail::LinkRef;
-use packhorse_model::{QueueName, SortedMap, SortedSet, Temporary};
+use packhorse_model::{QueueName, SortedMap, Temporary};
 use packhorse_openwire::{
     Destination, DestinationInfo, DestinationKind, DestinationOperation, Message, MessageId, ProducerId,
 };
@@ -18,13 +18,15 @@ use std::sync::Arc;
 
 /// Advisories ignore credit, so a connection that leaves this much of them unread is closed.
 const UNREAD_ADVISORY_BYTES: usize = 64 << 20;
+const ORDINARY: [DestinationKind; 2] = [DestinationKind::Queue, DestinationKind::Topic];
+const TEMPORARY: [DestinationKind; 2] = [DestinationKind::TempQueue, DestinationKind::TempTopic];
 
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
     /// The connection's own, each with the link whose end deletes it.
     owned: SortedMap<Arc<str>, Box<Producer>>,
-    /// The consumers of advisories, each with whether those are about topics.
-    advised: SortedSet<(Key, bool)>,
+    /// The consumers of advisories, and the kinds of destination that each hears of.
+    advised: SortedMap<Key, Vec<DestinationKind>>,
 }
 
 impl Temporaries {
@@ -33,24 +35,37 @@ impl Temporaries {
     }
 
     pub(super) fn advises(&self, consumer: Key) -> bool {
-        self.advised.contains(&(consumer, false)) || self.advised.contains(&(consumer, true))
+        self.advised.contains_key(&consumer)
     }
 
     pub(super) fn stop_advising(&mut self, consumer: Key) {
-        self.advised.remove(&(consumer, false));
-        self.advised.remove(&(consumer, true));
+        self.advised.remove(&consumer);
     }
 }
 
-fn advisory_topic(about_topics: bool) -> Destination<'static> {
-    let name = if about_topics { "ActiveMQ.Advisory.TempTopic" } else { "ActiveMQ.Advisory.TempQueue" };
+fn advisory_topic(about: DestinationKind) -> Destination<'static> {
+    let name = match about {
+        DestinationKind::Queue => "ActiveMQ.Advisory.Queue",
+        DestinationKind::Topic => "ActiveMQ.Advisory.Topic",
+        DestinationKind::TempQueue => "ActiveMQ.Advisory.TempQueue",
+        DestinationKind::TempTopic => "ActiveMQ.Advisory.TempTopic",
+    };
     Destination { kind: DestinationKind::Topic, name: name.into() }
 }
 
-fn advise(broker: &Broker<'_>, output: &mut Output, consumer: Key, about: &TemporaryInfo, exists: bool) {
-    let kind = if about.is_topic { DestinationKind::TempTopic } else { DestinationKind::TempQueue };
+fn advise(broker: &Broker<'_>, output: &mut Output, consumer: Key, kinds: &[DestinationKind], event: &DirectoryEvent) {
+    let (kind, name, exists) = match event {
+        DirectoryEvent::Ordinary { name, is_topic, exists } => {
+            (ORDINARY[usize::from(*is_topic)], name.as_str(), *exists)
+        }
+        DirectoryEvent::Temporary { about, exists } => (TEMPORARY[usize::from(about.is_topic)], &*about.alias, *exists),
+    };
+    // A client parses these characters as options or a list, and can lose its connection over them.
+    if !kinds.contains(&kind) || name.contains(['?', ',']) {
+        return;
+    }
     let change = DestinationInfo {
-        destination: Destination { kind, name: Into::into(&*about.alias) },
+        destination: Destination { kind, name: name.into() },
         operation: if exists { DestinationOperation::Add } else { DestinationOperation::Remove },
         ..DestinationInfo::default()
     };
@@ -60,7 +75,7 @@ fn advise(broker: &Broker<'_>, output: &mut Output, consumer: Key, about: &Tempo
     let message = Message {
         producer_id,
         message_id: MessageId { producer_id, producer_sequence_id: low + 1, ..MessageId::default() },
-        destination: advisory_topic(about.is_topic),
+        destination: advisory_topic(kind),
         jms_type: Some("Advisory".into()),
         data_structure: Some(change),
         ..Message::default()
@@ -158,21 +173,19 @@ impl Connection {
         }
     }
 
-    /// Tells a new consumer of advisory `topics` about the temporary destinations that exist.
+    /// Tells a new consumer of advisory `topics` about the destinations that exist.
     pub(super) fn subscribe_to_advisories(
         &mut self,
         broker: &mut Broker<'_>,
         consumer: Key,
         topics: &[Member<'_>],
     ) -> Result<(), Error> {
-        for about_topics in [false, true] {
-            if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(about_topics)))) {
-                self.temporaries.advised.insert((consumer, about_topics));
-                for event in broker.watch_directory(self.id, &self.session.peer.user, Watch::Temporaries)? {
-                    if let DirectoryEvent::Temporary { about, .. } = event
-                        && about.is_topic == about_topics
-                    {
-                        advise(broker, &mut self.output, consumer, &about, true);
+        for (watch, kinds) in [(Watch::Ordinary, ORDINARY), (Watch::Temporaries, TEMPORARY)] {
+            for kind in kinds {
+                if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(kind)))) {
+                    self.temporaries.advised.entry(consumer).or_default().push(kind);
+                    for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
+                        advise(broker, &mut self.output, consumer, &[kind], &event);
                     }
                 }
             }
@@ -181,9 +194,9 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, about: &TemporaryInfo, exists: bool) {
-        for (consumer, _) in self.temporaries.advised.iter().filter(|(_, topics)| *topics == about.is_topic) {
-            advise(broker, &mut self.output, *consumer, about, exists);
+    pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, event: &DirectoryEvent) {
+        for (consumer, kinds) in self.temporaries.advised.iter() {
+            advise(broker, &mut self.output, *consumer, kinds, event);
         }
         self.check_unread_advisories(broker);
     }

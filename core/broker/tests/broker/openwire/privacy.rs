@@ -115,3 +115,28 @@ fn a_start_of_another_users_branch_is_denied_in_every_state() {
         }
     });
 }
+
+#[test]
+fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
+    use DestinationOperation::{Add, Remove};
+    each(|world| {
+        world.set_users(users(&[("ann", "a.#=send"), ("root", "admin")]));
+        let (mut root, mut ann) = (connect(world, "r", "root"), connect(world, "c", "ann"));
+        for name in ["a.old", "hidden", "topic://a.old"] {
+            root.ok(world, change(name, Add));
+        }
+        ann.ok(world, consume("topic://ActiveMQ.Advisory.>", 1));
+        assert_eq!(ann.events(world), "Add:queue://a.old Add:topic://a.old");
+        for (name, operation) in [
+            ("topic://a.new", Add),
+            ("topic://hidden", Add),
+            ("hidden", Remove),
+            ("a.old", Remove),
+            ("topic://a.old", Remove),
+        ] {
+            root.ok(world, change(name, operation));
+        }
+        assert_eq!(ann.events(world), "Add:topic://a.new Remove:queue://a.old Remove:topic://a.old");
+        assert_eq!(root.events(world), "");
+    });
+}
