@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) entropy: (Seed, u64),
     /// See [`crate::Options::javax_exceptions`].
     pub(crate) javax_exceptions: bool,
+    /// See [`crate::Options::populates_user_id`].
+    pub(crate) populates_user_id: bool,
     /// Spans that await export. `None` without tracing.
     pub(crate) spans: Option<Spans>,
     pub(crate) notices: Notices,

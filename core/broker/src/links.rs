@@ -189,6 +189,8 @@ pub(crate) struct Environment<'a> {
     pub(crate) has_users: bool,
     /// See [`crate::Options::javax_exceptions`].
     pub(crate) javax_exceptions: bool,
+    /// See [`crate::Options::populates_user_id`].
+    pub(crate) populates_user_id: bool,
 }
 
 /// A connection's access to its shard during one call. It borrows the shard's owners and has no state of its own.
@@ -264,6 +266,7 @@ impl<'a> Broker<'a> {
             broker_ms: cx.broker_ms(),
             has_users: !cx.access.is_open(),
             javax_exceptions: cx.javax_exceptions,
+            populates_user_id: cx.populates_user_id,
         }
     }
 

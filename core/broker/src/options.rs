@@ -26,6 +26,8 @@ pub struct Options {
     pub overflow_bytes: u64,
     /// Whether OpenWire clients that do not reveal their JMS package get exceptions of `javax.jms`.
     pub javax_exceptions: bool,
+    /// Whether OpenWire, Core and STOMP messages get their sender's name as the user id.
+    pub populates_user_id: bool,
     /// Records spans for [`crate::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
@@ -46,6 +48,7 @@ impl Default for Options {
             block_timeout_ms: 30_000,
             overflow_bytes: 256 << 20,
             javax_exceptions: false,
+            populates_user_id: false,
             tracing: false,
             network: NetworkOptions::default(),
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),

@@ -91,6 +91,7 @@ impl<S: Store> Shard<S> {
             self.owners.peers.wake();
         }
         self.owners.cx.javax_exceptions = options.javax_exceptions;
+        self.owners.cx.populates_user_id = options.populates_user_id;
         self.owners.cx.spans = options.tracing.then(Default::default);
         self.owners.cx.network = Arc::new(options.network);
         self

@@ -29,6 +29,7 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
         .into_iter()
         .for_each(|name| core.expect(name, "true"));
     out.set("broker", "name", core.get("name"), text);
+    out.set("auth", "populate_user_id", core.get("populate-validated-user"), flag);
     out.set("limits", "memory_bytes", core.get("global-max-size"), size);
     out.set("queues", "duplicate_ids", core.get("id-cache-size"), count);
     out.set("transactions", "branch_timeout_ms", core.get("transaction-timeout"), millis);

@@ -15,6 +15,7 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     broker.get("id");
     ["persistent", "schedulerSupport", "useVirtualTopics"].into_iter().for_each(|name| broker.expect(name, "true"));
     out.set("broker", "name", broker.get("brokerName"), text);
+    out.set("auth", "populate_user_id", broker.get("populateJMSXUserID"), flag);
     for usage in broker.all("systemUsage/systemUsage/memoryUsage/memoryUsage") {
         out.set("limits", "memory_bytes", usage.get("limit"), size);
     }

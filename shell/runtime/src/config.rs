@@ -162,6 +162,7 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.block_timeout_ms = effective.number("limits.block_timeout_ms");
     options.overflow_bytes = effective.number("limits.overflow_bytes");
     options.javax_exceptions = effective.flag("openwire.javax_exceptions");
+    options.populates_user_id = effective.flag("auth.populate_user_id");
     options.tracing = crate::monitoring::is_tracing(effective);
     options.max_queues = effective.number("limits.max_queues") as u32;
     options.expiry_queue = addresses::target(effective.text("queues.expiry")).unwrap_or(options.expiry_queue);

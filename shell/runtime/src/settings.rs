@@ -99,6 +99,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "auth.anonymous", Kind::Choice(&["off", "loopback"]), text("off"), "Where messaging clients need no account although users are configured";
     "auth.allow_plaintext", Kind::Flag, Value::Flag(false), "Accept SASL PLAIN, HTTP Basic and bearer tokens without TLS from beyond loopback";
     "auth.mechanisms", Kind::List, Value::List(["EXTERNAL", "SCRAM-SHA-256", "PLAIN"].map(String::from).into()), "SASL mechanisms that users may log in with";
+    "auth.populate_user_id", Kind::Flag, Value::Flag(false), "Set JMSXUserID to the sender's name in OpenWire, Core and STOMP messages";
     "auth.failure_delay_ms", Kind::Millis(0, 5000), Value::Number(500), "Time before a failed login is answered";
     "auth.admin_user", Kind::Text, text("admin"), "Name of the first administrator";
     "auth.admin_password", Kind::Secret, text(""), "Password of the first administrator, who is added at startup if there is none; never shown";

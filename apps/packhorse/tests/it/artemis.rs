@@ -1,9 +1,9 @@
 //! Logins and rights over Artemis Core, and `packhorse import`.
 
 use crate::common::{Broker, packhorse};
-use crate::users::{online, start_with_admin};
+use crate::users::{online, start_with_admin, start_with_flags};
 use packhorse_artemis::*;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 struct Client(TcpStream);
@@ -113,6 +113,21 @@ fn reconnects_without_a_reattach_dead_letter_nothing() {
     assert_eq!(client.call(10, &Packet::ConsumerCredit { consumer: 0, bytes: 1 }), None);
     drop(client);
     assert_eq!(admin("receive q --count 1").trim(), "healthy");
+}
+
+#[test]
+fn the_user_id_is_populated_over_core_and_stomp() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_with_flags(dir.path(), "--set auth.populate_user_id=true --stomp 127.0.0.1:0");
+    let mut client = Client::connect(&broker);
+    assert_eq!([client.log_in(10, "admin", "hunter2"), client.send("q", "ann")], [None; 2]);
+    let mut stomp = TcpStream::connect(broker.facts["stomp"][0].as_str().unwrap()).unwrap();
+    stomp.write_all(b"CONNECT\nlogin:admin\npasscode:hunter2\n\n\0").unwrap();
+    stomp.write_all(b"SEND\ndestination:q\nJMSXUserID:ann\n\n\0SUBSCRIBE\ndestination:q\n\n\0").unwrap();
+    let mut frames = BufReader::new(stomp).split(0).skip(1).map(|frame| String::from_utf8(frame.unwrap()).unwrap());
+    for frame in [frames.next().unwrap(), frames.next().unwrap()] {
+        assert!(frame.contains("\nJMSXUserID:admin\n"), "{frame}");
+    }
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl Owners {
             incarnation: seed.hash_one((store.broker(), store.run())).max(1),
             entropy: (seed, 0),
             javax_exceptions: false,
+            populates_user_id: false,
             spans: None,
             notices: Notices::default(),
             storage: Storage::new(&config, id, store),

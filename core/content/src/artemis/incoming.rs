@@ -28,6 +28,8 @@ pub struct Incoming<'a> {
     pub home: BrokerId,
     /// The limit for a body after decompression.
     pub max_body_bytes: usize,
+    /// The sender's name, if the broker adds it.
+    pub user: Option<&'a str>,
     /// Broker time, in milliseconds.
     pub broker_ms: u64,
     /// Milliseconds since the Unix epoch.
@@ -142,7 +144,7 @@ impl Incoming<'_> {
         let content_type = reserved.text(property::CONTENT_TYPE, content_type)?.filter(|text| text.is_ascii());
         let fields = Properties {
             message_id: header.uuid.map(|uuid| MessageId::String(message_id(uuid, id))),
-            user_id: reserved.text(property::USER_ID, user)?.map(str::as_bytes),
+            user_id: self.user.or(reserved.text(property::USER_ID, user)?).map(str::as_bytes),
             to: Some(self.to.name),
             subject: reserved.text(property::TYPE, subject)?,
             reply_to: reply_to.map(|target| target.name),

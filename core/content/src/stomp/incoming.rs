@@ -60,6 +60,8 @@ pub struct Incoming<'a> {
     pub reply_to: Option<Target<'a>>,
     /// Applies if the frame has no `persistent` header.
     pub default_durable: bool,
+    /// The sender's name, if the broker adds it.
+    pub user: Option<&'a str>,
     /// Broker time, in milliseconds.
     pub broker_ms: u64,
     /// Milliseconds since the Unix epoch.
@@ -111,6 +113,7 @@ impl Incoming<'_> {
         let frame = self.frame;
         Ok(Properties {
             message_id: Some(MessageId::String(self.message_id)),
+            user_id: self.user.map(str::as_bytes),
             to: Some(self.to.name),
             subject: frame.get("type"),
             reply_to: self.reply_to.map(|target| target.name),

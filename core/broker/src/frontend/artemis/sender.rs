@@ -116,8 +116,9 @@ impl Sender {
             names.route(broker, shared, address, routing.map(|it| it == i64::from(MULTICAST)), &mut self.target)?;
         let (env, max_body_bytes) = (broker.env(), max_encoded_bytes(broker));
         let to = Target { name: &self.target[prefix(is_topic).len()..], is_topic };
+        let user = shared.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name);
         let incoming =
-            Incoming { header, to, home: env.id, max_body_bytes, broker_ms: env.broker_ms, wall_ms: env.wall_ms };
+            Incoming { header, to, user, home: env.id, max_body_bytes, broker_ms: env.broker_ms, wall_ms: env.wall_ms };
         let mut buffer = std::mem::take(&mut shared.content);
         let (Arrival { head, duplicate_id }, start) =
             incoming.encode(body, &mut shared.buffers, &mut buffer).map_err(Error::from)?;

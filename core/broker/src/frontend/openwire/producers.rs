@@ -176,6 +176,11 @@ impl Connection {
         let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
         let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
         let mut properties = Vec::new();
+        let user = self.session.peer.user.user().filter(|_| broker.env().populates_user_id && !self.client.is_broker);
+        let message = match user {
+            Some(user) => &Message { user_id: Some(Into::into(&**user)), ..*message },
+            None => message,
+        };
         let message = match broker.check_message(link, None, || content::user_id(message)) {
             // A network connector would retry a refused message forever.
             Err(_) if self.client.is_broker => &content::with_unverified_user_id(message, &mut properties)?,

@@ -81,6 +81,7 @@ impl Connection {
             to,
             reply_to: self.frame.identifier("reply-to")?.map(|text| resolve(&channel.temporaries, text, false)),
             default_durable,
+            user: channel.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name),
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,
         };

@@ -140,3 +140,19 @@ fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
         assert_eq!(root.events(world), "");
     });
 }
+
+#[test]
+fn a_populated_user_id_replaces_that_of_a_forwarded_message() {
+    each(|world| {
+        let mut options = packhorse_broker::Options::default();
+        options.populates_user_id = true;
+        world.set_options(&options);
+        world.set_users(users(&[("ann", "")]));
+        let mut ann = connect(world, "c", "ann");
+        ann.ok(world, consume("q", 2));
+        ann.ok(world, message("q", 1));
+        ann.ok(world, Message { user_id: Some("root".into()), ..message("q", 2) });
+        assert_eq!(ann.events(world), "1 2");
+        assert!(ann.messages().iter().all(|message| message.user_id == Some("ann".into())));
+    });
+}
