@@ -4,7 +4,7 @@ use crate::output::escape;
 use crate::{CommandResult, End, input};
 use clap::Args;
 use packhorse_import::{Omission, translate};
-use packhorse_runtime::Effective;
+use packhorse_runtime::{Effective, ServeConfig};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,9 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn check(configuration: &str) -> Result<(), String> {
-    Effective::defaults().file(Path::new("the result"), configuration).map_err(|mistake| mistake.0)
+    let mut effective = Effective::defaults();
+    let read = effective.file(Path::new("the result"), configuration);
+    read.and_then(|()| ServeConfig::check_ranges(&effective)).map_err(|mistake| mistake.0)
 }
 
 pub(crate) fn run(import: &Import) -> CommandResult {

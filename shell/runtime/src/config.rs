@@ -56,6 +56,14 @@ pub struct ServeConfig {
 }
 
 impl ServeConfig {
+    /// Checks only that each number is within its range.
+    ///
+    /// # Errors
+    /// Names the first setting that is not.
+    pub fn check_ranges(effective: &Effective) -> Result<(), Mistake> {
+        check_ranges(effective)
+    }
+
     /// Checks all rules. The sentence of a mistake names the setting, the rule and the value.
     pub fn new(effective: Effective) -> Result<ServeConfig, Mistake> {
         check_ranges(&effective)?;

@@ -69,7 +69,7 @@ fn a_core_client_has_only_the_rights_of_its_login() {
         "user add ann --password-stdin",
         "permission grant ann in send,create",
         "send other x",
-        "subscription create news audit",
+        "subscription create audit --topic news",
     ] {
         admin(line);
     }
