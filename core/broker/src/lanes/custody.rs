@@ -7,6 +7,7 @@
 mod alarms;
 mod borrowing;
 mod confirms;
+mod drain;
 pub(super) mod duplicate_ids;
 mod home;
 mod loans;
@@ -20,6 +21,7 @@ use crate::mail::{Body, LanesMail, REGISTRY, SessionRef};
 use crate::queues::needs_home;
 use borrowing::Debts;
 use confirms::HeldConfirms;
+use drain::GroupDrain;
 use home::Home;
 use loans::Loans;
 use packhorse_lane::wire::CustodyReport;
@@ -31,6 +33,7 @@ pub(super) struct Custody {
     role: Role,
     pub(super) loans: Loans,
     debts: Debts,
+    drain: GroupDrain,
     pub(super) confirms: HeldConfirms,
     /// When to ask for a home again, unless the sessions have changed since this generation.
     next_request: (u64, u64),
@@ -182,9 +185,7 @@ impl Custody {
             Role::Homeless if !is_homed => {
                 visit.lend_groups();
                 self.loans.restrain(visit);
-                if visit.env.shared.draining {
-                    self.loans.direct_drain(visit);
-                }
+                self.drain.update(visit, &self.loans);
                 self.debts.repay(visit, None);
             }
             Role::Homeless | Role::Yielded => {

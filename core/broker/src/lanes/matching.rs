@@ -2,7 +2,7 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use super::passage::Flow;
+use super::passage::{Flow, Lending};
 use super::station::Station;
 use packhorse_model::{BrokerId, QueueKind};
 use packhorse_queue::Queue;
@@ -89,7 +89,10 @@ impl Station {
             {
                 let (all, is_confirmed) = ([(String::new(), u64::MAX)], self.moving_to(peer) == Some(0));
                 let demand = if has_selectors { &pairing.remote.selectors[..] } else { &all };
-                env.update_peer(|queue| queue.set_peer_demand(peer, demand, is_confirmed, now_ms));
+                env.update_peer(|queue| {
+                    queue.set_peer_demand(peer, demand, is_confirmed, now_ms);
+                    queue.set_peer_borrows(peer, pairing.passage.cargo.lending != Lending::Nothing);
+                });
                 former.retain(|other| *other != peer);
             }
         }

@@ -44,7 +44,8 @@ pub(super) struct Cargo {
 pub(super) enum Scope {
     #[default]
     All,
-    NotBorrowed,
+    /// Not borrowed, except from a node that has handed the queue over.
+    NotBorrowed(Option<BrokerId>),
     LentBy(BrokerId),
     /// Lent by this former home, or since then by this node.
     Inherited(BrokerId),
@@ -87,7 +88,7 @@ impl Cargo {
             && match self.scope {
                 Scope::All => true,
                 Scope::PublishedAt(node) => origin.is_some_and(|origin| origin.route.starts_with(&node.0)),
-                Scope::NotBorrowed => lender().is_none_or(|node| node == own),
+                Scope::NotBorrowed(former) => lender().is_none_or(|node| node == own || Some(node) == former),
                 Scope::LentBy(node) => lender() == Some(node),
                 Scope::Inherited(former) => lender().is_some_and(|node| node == former || node == own),
                 Scope::NotLentBy(node) => lender() != Some(node),

@@ -7,7 +7,7 @@ use crate::list::Place;
 use crate::slot::Flag;
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, Origin, SortedMap};
+use packhorse_model::{BrokerId, Origin, Sequence, SortedMap};
 
 /// Range of the guests that the consumers of one selector ask for at a time.
 const APPETITE: (u64, u64) = (8, 128);
@@ -48,6 +48,14 @@ impl Guests {
     /// Returns whether the queue has to take turns for a broker's messages, because the oldest ready one is another's.
     pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
         entries.first_ready().is_some_and(|first| !is_from(entries.reader().origin(first).as_ref(), &[broker]))
+    }
+
+    /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan changes the route,
+    /// so that entry may be of the guest's group.
+    pub(crate) fn follows_other_route(entries: &IndexedEntries, sequence: Sequence) -> bool {
+        let Some(guest) = entries.reader().origin(sequence) else { return false };
+        let mut earlier = entries.origins().iter_from(0).take_while(|run| run.first < sequence).enumerate();
+        earlier.any(|(count, run)| count == MAX_PASSED || run.tag != guest.route)
     }
 
     pub(crate) fn invite(&mut self, broker: BrokerId) {

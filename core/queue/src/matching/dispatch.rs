@@ -275,6 +275,8 @@ impl Dispatcher<'_, '_> {
                 Ok(Some(found)) => {
                     let owner = found.membership.and_then(|membership| matcher.groups.owner(membership.group));
                     guest = owner.is_none_or(|owner| owner == Owner::Consumer(id)).then_some(found);
+                    guest
+                        .take_if(|_| found.membership.is_some() && Guests::follows_other_route(entries, slot.sequence));
                 }
                 Err(Pause::Body(_)) => entries.load(level, slot.sequence, self.cx.out),
                 Err(_) => {}

@@ -36,6 +36,8 @@ pub(super) struct Peer {
     claims: SortedSet<String>,
     /// Since when one of those has had no consumer, in monotonic milliseconds.
     orphaned_ms: Option<u64>,
+    /// Its groups are lent to it, so it passes none on.
+    borrows: bool,
 }
 
 impl Peer {
@@ -152,7 +154,7 @@ impl Matcher {
     pub(super) fn was_given_back(&self, peer: BrokerId, group: Digest, position: Position, scan: &Scan<'_>) -> bool {
         // A home also gets new messages from the node that owns their group.
         self.gate.as_ref().is_none_or(|gate| !gate.is_homed)
-            && self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none())
+            && self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none() && !peer.borrows)
             && self.groups.arrived_after_claim(position, group)
             && scan.entries.origin(position.sequence()).is_some_and(|origin| {
                 Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
@@ -212,7 +214,14 @@ impl IndexedEntries {
         self.matching().matcher.as_ref()?.peers.get(&id)?.orphaned_ms
     }
 
-    /// Releases those groups, and removes the peer if it has no demand.
+    /// Notes whether a peer only borrows the messages of its groups.
+    pub fn set_peer_borrows(&mut self, id: BrokerId, borrows: bool) {
+        if let Some(peer) = self.matching_mut().matcher.as_mut().and_then(|matcher| matcher.peers.get_mut(&id)) {
+            peer.borrows = borrows;
+        }
+    }
+
+    /// Releases the groups whose consumers have left, and removes the peer if it has no demand.
     pub fn release_orphaned_groups(&mut self, id: BrokerId) {
         let Matching { matcher: Some(matcher), seed } = self.matching_mut() else { return };
         let Some(peer) = matcher.peers.get_mut(&id) else { return };

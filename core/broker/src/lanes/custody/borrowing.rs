@@ -95,7 +95,8 @@ impl Debts {
             debt.is_returning = debt.is_returning && first_waiting(visit.env, lender, true).is_some();
         }
         if home.is_none() && self.0.values().any(|debt| debt.is_returning || !debt.is_forgiven) {
-            visit.nodes_mut().for_each(|pairing| pairing.passage.cargo.scope = Scope::NotBorrowed);
+            let former = self.0.iter().find(|(_, debt)| debt.is_forgiven && !debt.is_returning).map(|(node, _)| *node);
+            visit.nodes_mut().for_each(|pairing| pairing.passage.cargo.scope = Scope::NotBorrowed(former));
         }
         for (&lender, _) in self.0.iter().filter(|(_, debt)| debt.is_returning) {
             visit.gate.returning_to.push(lender);

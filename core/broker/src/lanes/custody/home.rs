@@ -241,7 +241,7 @@ fn is_held_elsewhere(visit: &Visit<'_, '_>, loans: &Loans, successor: BrokerId) 
     visit.env.queue().is_some_and(has_unsettled) || loans.open().any(|node| node != successor)
 }
 
-fn has_unsettled(queue: &Queue) -> bool {
+pub(super) fn has_unsettled(queue: &Queue) -> bool {
     let stats = queue.stats();
     stats.acquired + stats.removing > 0
 }

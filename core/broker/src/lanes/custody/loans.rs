@@ -106,16 +106,4 @@ impl Loans {
             }
         }
     }
-
-    /// Makes the drain of a queue without a home follow its lent messages, once a single node has all of those.
-    pub(super) fn direct_drain(&self, visit: &mut Visit<'_, '_>) {
-        let Some(node) = self.open().next().filter(|_| !visit.is_bridged()) else { return };
-        let is_heir = self.open().count() == 1 && visit.node(node).is_some_and(|to| to.remote.refusal.is_none());
-        let is_ready = is_heir && visit.heard(node).takes_over;
-        visit.withhold_all();
-        for passage in visit.passages(node) {
-            passage.report.hands_over = is_heir;
-            passage.flow = if is_ready { Flow::Pushed } else { Flow::Withheld };
-        }
-    }
 }

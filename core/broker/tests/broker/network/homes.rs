@@ -191,6 +191,45 @@ fn a_drain_sends_a_group_after_its_first_messages() {
 }
 
 #[test]
+fn a_drain_keeps_sending_groups_to_one_node_when_the_consumers_move() {
+    for (first, second) in [(B, C), (C, B)] {
+        clusters(|mesh| {
+            let owner = Consumer::new(mesh, first, "q", 2);
+            mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+            send(mesh, A, "q", (0..5).map(|n| grouped(n, "g")));
+            mesh.pass(500);
+            let next = Consumer::new(mesh, second, "q", 2);
+            mesh[first].kill(owner.c);
+            mesh.pass(5_000);
+            assert_eq!(next.numbers(mesh), [0, 1]);
+            send(mesh, A, "q", (5..10).map(|n| grouped(n, "g")));
+            mesh.pass(500);
+            let last = Consumer::new(mesh, first, "q", 99);
+            mesh.pass(3_000);
+            assert_eq!(last.numbers(mesh), []);
+            mesh[second].kill(next.c);
+            mesh.pass(5_000);
+            assert_eq!(last.numbers(mesh), Vec::from_iter(0..10));
+        });
+    }
+}
+
+#[test]
+fn a_drain_moves_no_group_while_its_own_consumer_has_a_part_of_it() {
+    clusters(|mesh| {
+        let owner = Consumer::new(mesh, A, "q", 2);
+        send(mesh, A, "q", (0..10).map(|n| grouped(n, "g")));
+        mesh.pass(500);
+        let next = Consumer::new(mesh, B, "q", 99);
+        mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+        mesh.pass(1_000);
+        assert_eq!((owner.numbers(mesh), next.numbers(mesh)), (vec![0, 1], vec![]));
+        owner.accept_all(mesh);
+        assert_eq!(next.numbers(mesh), Vec::from_iter(2..10));
+    });
+}
+
+#[test]
 fn the_last_value_is_the_last_of_all_nodes() {
     clusters(|mesh| {
         declare(mesh, &[("last_value_key", "x")]);

@@ -1,0 +1,41 @@
+//! The drain of a queue with groups and without a home. All its messages go to one node, which keeps each group whole.
+
+use super::Visit;
+use super::home::has_unsettled;
+use super::loans::Loans;
+use crate::lanes::passage::Flow;
+use packhorse_model::BrokerId;
+use packhorse_queue::Serving;
+use std::cmp::Reverse;
+
+#[derive(Debug, Default)]
+pub(super) struct GroupDrain {
+    /// The node that gets the messages. It changes only if that node leaves or refuses them.
+    successor: Option<BrokerId>,
+}
+
+impl GroupDrain {
+    pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
+        let Some(queue) = visit.env.queue().filter(|_| visit.env.shared.draining && !visit.is_bridged()) else {
+            self.successor = None;
+            return;
+        };
+        let (is_held_here, borrower) = (has_unsettled(queue), loans.open().next());
+        let accepts = |node| visit.node(node).is_none_or(|to| to.remote.refusal.is_none()) && !visit.has_left(node);
+        let best = || {
+            let nodes = visit.nodes().filter(|to| queue.has_groups() && to.remote_exists && accepts(to.session.peer()));
+            nodes.max_by_key(|to| (to.has_demand(), Reverse(to.session.peer()))).map(|to| to.session.peer())
+        };
+        self.successor = borrower.or(self.successor.filter(|node| accepts(*node))).or_else(best);
+        let Some(node) = self.successor else { return };
+        // Lent messages are followed once a single node has all of them.
+        let hands_over = loans.open().count() == 1 && accepts(node);
+        let is_ready = !is_held_here && (borrower.is_none() || hands_over && visit.heard(node).takes_over);
+        visit.gate.serving = Serving::Paused;
+        visit.withhold_all();
+        for passage in visit.passages(node) {
+            passage.report.hands_over = hands_over;
+            passage.flow = if is_ready { Flow::Pushed } else { Flow::Withheld };
+        }
+    }
+}
