@@ -7,6 +7,7 @@ mod packed;
 pub(crate) use packed::PackedCounts;
 
 use crate::entry::{Reason, Record, State, Transition};
+use crate::footprint::Lazy;
 use crate::latency::Latency;
 use packhorse_model::{Planted, planted};
 
@@ -61,7 +62,7 @@ pub struct Stats {
     pub oldest_arrived_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     states: [u64; State::ALL.len()],
     /// Of all in depth.
@@ -79,7 +80,7 @@ pub(crate) struct Counts {
     pub(crate) superseded: u64,
     /// Entries discarded since [`crate::Entries::take_discards`].
     pub(crate) unreported: u64,
-    pub(crate) latency: Latency,
+    pub(crate) latency: Lazy<Latency>,
 }
 
 impl Counts {
@@ -95,7 +96,7 @@ impl Counts {
         examined: 0,
         superseded: 0,
         unreported: 0,
-        latency: Latency::EMPTY,
+        latency: Lazy::NEW,
     };
 
     /// Everything that is not zero in an empty queue.

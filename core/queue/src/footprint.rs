@@ -24,10 +24,12 @@ impl<K: 'static, V: 'static> Empty for SortedMap<K, V> {
 }
 
 /// A value that takes one word until it is first borrowed mutably.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lazy<T>(Option<Box<T>>);
 
 impl<T: Empty> Lazy<T> {
+    pub(crate) const NEW: Lazy<T> = Lazy(None);
+
     /// Returns the value unless it has never been changed.
     #[inline]
     pub fn allocated(&mut self) -> Option<&mut T> {

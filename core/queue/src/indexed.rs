@@ -642,7 +642,8 @@ impl IndexedEntries {
         self.entries.release_memory(is_empty);
         self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.exclusions.release_if(|exclusions| exclusions.is_empty());
-        self.timers.release_if(|_| is_empty);
+        self.timers.release_if(|timers| is_empty || timers.is_unused() && !self.pager.has_overdue_pages());
+        self.pager.allocated().into_iter().for_each(Pager::shrink_to_fit);
         is_empty
     }
 

@@ -1,6 +1,7 @@
 //! Histograms of the time that entries spend in a queue.
 
 use crate::entry::{Reason, State, Transition};
+use crate::footprint::{Empty, Lazy};
 
 /// Bucket `n` ends at 4ⁿ ms, which makes finding it a bit scan. The last bucket has no end.
 const BUCKETS: usize = 13;
@@ -46,12 +47,14 @@ pub struct Latency {
     pub acknowledgement: Histogram,
 }
 
-impl Latency {
-    pub(crate) const EMPTY: Latency = Latency {
+impl Empty for Latency {
+    const EMPTY: &'static Latency = &Latency {
         delivery: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
         acknowledgement: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
     };
+}
 
+impl Latency {
     pub(crate) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
         let Latency { delivery, acknowledgement } = self;
         [delivery, acknowledgement]
@@ -59,6 +62,14 @@ impl Latency {
             .flat_map(|Histogram { counts, sum_ms }| counts.iter_mut().chain([sum_ms]))
     }
 
+    /// Adds the latencies of another queue.
+    pub fn add(&mut self, other: &Latency) {
+        self.delivery.add(&other.delivery);
+        self.acknowledgement.add(&other.acknowledgement);
+    }
+}
+
+impl Lazy<Latency> {
     /// Notes a change of state. `deliveries` counts the entry's earlier deliveries.
     #[inline]
     pub(crate) fn observe(&mut self, transition: &Transition, deliveries: u32, arrived_ms: u64, now_ms: u64) {
@@ -67,12 +78,6 @@ impl Latency {
         } else if transition.reason == Some(Reason::Acknowledged) {
             self.acknowledgement.record(now_ms.saturating_sub(arrived_ms));
         }
-    }
-
-    /// Adds the latencies of another queue.
-    pub fn add(&mut self, other: &Latency) {
-        self.delivery.add(&other.delivery);
-        self.acknowledgement.add(&other.acknowledgement);
     }
 }
 

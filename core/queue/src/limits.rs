@@ -187,7 +187,7 @@ impl Capacity {
 
     /// Returns the queue's latency histograms.
     pub fn latency(&self) -> Latency {
-        self.counts.with_totals().latency
+        *self.counts.with_totals().latency
     }
 
     /// Returns whether [`crate::Entries::take_discards`] has anything to report.

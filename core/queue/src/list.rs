@@ -21,6 +21,9 @@ const CHUNK: usize = 128;
 /// Most entries of a chunk into which another one is put: there is room for what comes.
 const WELL_FILLED: usize = CHUNK * 3 / 4;
 
+/// An idle list with at most this many chunks drops its tombstones and spare capacity.
+const SHORT_CHUNKS: usize = 4;
+
 /// Where an entry is, until the list changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -197,6 +200,16 @@ impl List {
     pub(crate) fn shrink_to_fit(&mut self) {
         self.spare = Vec::new();
         self.chunks.shrink_to_fit();
+        if self.chunks.len() <= SHORT_CHUNKS {
+            for chunk in &mut self.chunks {
+                // A copy, because the allocator may ignore a request to shrink by half.
+                if chunk.slots.capacity() > chunk.live() {
+                    let mut slots = Vec::with_capacity(chunk.live());
+                    slots.extend(chunk.slots.iter().filter(|slot| slot.packed.state() != State::Gone));
+                    *chunk = Chunk { slots, dead: 0 };
+                }
+            }
+        }
     }
 
     fn new_chunk(&mut self, at: usize) {

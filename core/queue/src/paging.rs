@@ -18,6 +18,7 @@ use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
 use crate::matching::Matching;
 use crate::timers::Timers;
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::{LoadEntries, RecoveredPage, Ticket};
@@ -41,6 +42,12 @@ impl Window {
         Window { entries: entries.max(1), page_entries: page_entries.clamp(1, u32::MAX.into()) }
     }
 
+    /// The depth above which a queue begins to page. For fewer entries, a page takes more memory than it frees.
+    #[inline]
+    pub(crate) fn threshold(self) -> u64 {
+        self.entries.max(self.page_entries / 64)
+    }
+
     /// The entries kept for each of the head, the tail and the next timers.
     fn part(self) -> u64 {
         self.entries.div_ceil(8)
@@ -59,15 +66,15 @@ pub(crate) struct Pager {
     count: u64,
     bytes: u64,
     /// The levels and positions at which readers wait, oldest first.
-    wanted: VecDeque<(u8, Sequence)>,
+    wanted: Lazy<VecDeque<(u8, Sequence)>>,
     /// Paged entries that must be loaded although no reader waits.
-    needed: SortedSet<Sequence>,
+    needed: Lazy<SortedSet<Sequence>>,
     /// Pages whose timer has run out: whether that is only for expiry, their last sequence number and their level.
-    overdue: SortedSet<(bool, Sequence, u8)>,
+    overdue: Lazy<SortedSet<(bool, Sequence, u8)>>,
     loading: Option<LoadEntries>,
     /// Entries that stay in memory, by the token of the operation that uses them.
-    pins: SortedMap<u64, SequenceSet>,
-    sweep: Option<Sweep>,
+    pins: Lazy<SortedMap<u64, SequenceSet>>,
+    sweep: Option<Box<Sweep>>,
     /// The resident entries that the last sweep had to leave, and the window that it used.
     left: u64,
     swept_for: u64,
@@ -81,11 +88,11 @@ impl Empty for Pager {
         paged: SequenceSet::EMPTY,
         count: 0,
         bytes: 0,
-        wanted: VecDeque::new(),
-        needed: SortedSet::new(),
-        overdue: SortedSet::new(),
+        wanted: Lazy::NEW,
+        needed: Lazy::NEW,
+        overdue: Lazy::NEW,
         loading: None,
-        pins: SortedMap::new(),
+        pins: Lazy::NEW,
         sweep: None,
         left: 0,
         swept_for: 0,
@@ -151,6 +158,17 @@ impl Pager {
         if self.contains(sequence) {
             self.needed.insert(sequence);
         }
+    }
+
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.wanted.release_if(VecDeque::is_empty);
+        self.needed.release_if(SortedSet::is_empty);
+        self.overdue.release_if(SortedSet::is_empty);
+        self.pins.release_if(SortedMap::is_empty);
+    }
+
+    pub(crate) fn has_overdue_pages(&self) -> bool {
+        !self.overdue.is_empty()
     }
 
     pub(crate) fn has_needed(&self) -> bool {

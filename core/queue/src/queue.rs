@@ -570,7 +570,7 @@ impl Queue {
     /// Call it after the effects of each dispatch have run, and only with a paged store.
     #[inline]
     pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        (self.entries.has_pager() || self.resident() > window.entries) && self.sweep(window, turn)
+        (self.entries.has_pager() || self.resident() > window.threshold()) && self.sweep(window, turn)
     }
 
     #[inline(never)]

@@ -72,6 +72,10 @@ impl Timers {
             .min()
     }
 
+    pub(crate) fn is_unused(&self) -> bool {
+        self.next_ms().is_none() && self.backoffs.is_empty()
+    }
+
     /// Returns whether a timer has run out. Until it is handled, no entry may be handed out.
     #[inline]
     pub(crate) fn is_due(&self, turn: &Turn<'_>) -> bool {

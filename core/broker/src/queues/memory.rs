@@ -11,6 +11,8 @@ use packhorse_store::Loaded;
 /// Estimated memory of an empty queue and of a duplicate id, each with its part in the store.
 const QUEUE_BYTES: u64 = 1 << 10;
 const DUPLICATE_ID_BYTES: u64 = 272;
+/// What a queue with messages takes in addition, apart from its entries.
+const BACKLOG_BYTES: u64 = 2 << 10;
 
 /// What is accounted for one queue.
 #[derive(Debug, Default)]
@@ -33,7 +35,8 @@ impl Memory {
     pub(super) fn update(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
         let footprint = self.footprints.get_or_default(slot);
         cx.storage.update_claim(&mut footprint.claim, queue.unpaged());
-        self.index_bytes -= std::mem::replace(&mut footprint.index_bytes, queue.index_bytes());
+        let entries = queue.index_bytes();
+        self.index_bytes -= std::mem::replace(&mut footprint.index_bytes, entries + entries.min(1) * BACKLOG_BYTES);
         self.index_bytes += footprint.index_bytes;
         self.idle.mark_used(slot, cx.now.mono_us);
     }

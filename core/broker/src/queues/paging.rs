@@ -14,7 +14,7 @@ use packhorse_queue::{Queue, Window};
 const BUDGET_BYTES_PER_ENTRY: u64 = 512;
 const PAGE_ENTRIES: u64 = 1024;
 /// The smallest window is this fraction of a page.
-const MIN_WINDOW_DIVISOR: u64 = 32;
+const MIN_WINDOW_DIVISOR: u64 = 256;
 
 #[derive(Debug)]
 pub(super) struct Paging {

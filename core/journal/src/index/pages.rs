@@ -227,7 +227,7 @@ impl Index {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
             let (resident, threshold) = (queue.resident(), self.pager.threshold(queue));
             if resident < threshold {
-                queue.until_candidate = rules.min_entries().min(threshold);
+                queue.until_candidate = rules.first_page_entries().min(threshold - resident);
                 continue;
             }
             let mut entries = queue.pageable(rules.page_entries, max_bytes);

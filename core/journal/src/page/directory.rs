@@ -35,6 +35,7 @@ impl Pages {
             .iter()
             .position(|layer| layer.range(first..).next().is_none_or(|(_, next)| next.members.first() > last));
         let layer = fitting.unwrap_or_else(|| {
+            self.layers.reserve_exact(1);
             self.layers.push(SortedMap::new());
             self.layers.len() - 1
         });

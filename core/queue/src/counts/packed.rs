@@ -38,7 +38,8 @@ impl PackedCounts {
 
     pub(crate) fn with_totals(&self) -> Counts {
         let mut bytes = match self {
-            PackedCounts::Unpacked(counts) => return **counts,
+            PackedCounts::Unpacked(counts) => return (**counts).clone(),
+            PackedCounts::Packed(bytes) if bytes.is_empty() => return Counts::EMPTY,
             PackedCounts::Packed(bytes) => &**bytes,
         };
         let mut counts = Counts::EMPTY;
@@ -68,7 +69,7 @@ impl Deref for PackedCounts {
     fn deref(&self) -> &Counts {
         match self {
             PackedCounts::Unpacked(counts) => counts,
-            PackedCounts::Packed(_) => &Counts::EMPTY,
+            PackedCounts::Packed(_) => const { &Counts::EMPTY },
         }
     }
 }
@@ -97,9 +98,9 @@ mod tests {
         for skip in 0..values.len() {
             let mut counts = PackedCounts::default();
             counts.totals().zip(values.into_iter().cycle().skip(skip)).for_each(|(total, value)| *total = value);
-            let before = *counts;
+            let before = counts.clone();
             counts.pack();
-            assert_eq!((*counts, counts.with_totals()), (Counts::EMPTY, before));
+            assert_eq!((&*counts, &counts.with_totals()), (&Counts::EMPTY, &before));
             assert_eq!(*counts.deref_mut(), before);
         }
     }

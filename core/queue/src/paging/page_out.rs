@@ -10,6 +10,7 @@ use crate::input::Turn;
 use crate::list::List;
 use crate::slot::{Flag, Slot};
 use crate::timers::Horizon;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, HeadFlags, Sequence};
 use packhorse_store::{Op, Summary, Ticket};
@@ -44,7 +45,7 @@ impl Paging<'_> {
         let is_worthwhile = resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
         let mut sweep = match pager.sweep.take() {
             Some(sweep) if resident > 0 => sweep,
-            _ if resident > window.entries && is_worthwhile => self.begin_sweep(window),
+            _ if resident > window.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
             _ => {
                 self.pager.release_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
                 return false;
@@ -55,7 +56,7 @@ impl Paging<'_> {
             if higher == 0 {
                 return true;
             }
-            sweep = Sweep { level: sweep.level + 1 + higher.trailing_zeros() as u8, from: 0, head: 0, ..sweep };
+            *sweep = Sweep { level: sweep.level + 1 + higher.trailing_zeros() as u8, from: 0, head: 0, ..*sweep };
         }
         self.pager.sweep = Some(sweep);
         true
