@@ -158,7 +158,7 @@ pub fn put_front(
     }
     let header = Header {
         durable: head.flags.has(HeadFlags::DURABLE_SAID).then_some(true),
-        priority: head.flags.has(HeadFlags::PRIORITY_SAID).then_some(head.priority),
+        priority: head.stated_priority(),
         ttl: times::remaining_ttl(head, now_ms),
         first_acquirer: None,
         delivery_count: (deliveries > 0).then_some(deliveries),

@@ -117,7 +117,7 @@ impl Fields for MessageFields<'_> {
                 let is_persistent = self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
                 Value::Text(if is_persistent { "PERSISTENT" } else { "NON_PERSISTENT" }.into())
             }
-            Field::Priority => Value::Integer(self.head.level().into()),
+            Field::Priority => Value::Integer(self.head.shown_priority().min(9).into()),
             Field::Redelivered => Value::Bool(self.deliveries > 0),
             Field::DeliveryCount => Value::Integer(i64::from(self.deliveries) + 1),
             Field::Destination => self.destination(),

@@ -5,6 +5,9 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use bytes::Bytes;
 
+const LEVELS: u8 = 10;
+const DEFAULT_LEVEL: u8 = 4;
+
 /// How the content's bytes are to be read. Only `core/content` interprets it; stores and lanes carry its code.
 ///
 /// The default is the format that AMQP 1.0 consumers get without conversion.
@@ -54,8 +57,40 @@ pub struct Head {
 
 impl Head {
     /// The priority level, 0 to 9: priorities above 9 count as 9.
+    #[inline]
     pub fn level(&self) -> u8 {
-        self.priority.min(9)
+        Head::level_of(self.priority, self.flags)
+    }
+
+    /// As [`Head::level`], given the two fields that decide it.
+    #[inline(always)]
+    pub fn level_of(priority: u8, flags: HeadFlags) -> u8 {
+        match priority {
+            ..LEVELS => priority,
+            _ if flags.has(HeadFlags::PRIORITY_SAID) => LEVELS - 1,
+            _ => DEFAULT_LEVEL,
+        }
+    }
+
+    /// Puts the message on the default level, whatever its priority. It keeps that for [`Head::shown_priority`], as a
+    /// value above 9 without [`HeadFlags::PRIORITY_SAID`].
+    pub fn ignore_priority(&mut self) {
+        if self.level() != DEFAULT_LEVEL {
+            self.priority = self.priority.saturating_add(LEVELS);
+            self.flags = self.flags.without(HeadFlags::PRIORITY_SAID);
+        }
+    }
+
+    /// Returns the priority that consumers see.
+    #[inline]
+    pub fn shown_priority(&self) -> u8 {
+        self.stated_priority().unwrap_or(self.priority)
+    }
+
+    /// Returns the priority that the producer gave, if any.
+    #[inline]
+    pub fn stated_priority(&self) -> Option<u8> {
+        if self.flags.has(HeadFlags::PRIORITY_SAID) { Some(self.priority) } else { self.priority.checked_sub(LEVELS) }
     }
 
     /// Returns the head that the message has in `queue`. Nothing in a transient queue is persistent.

@@ -45,6 +45,8 @@ pub struct Policy {
     pub last_value_key: Option<String>,
     /// In a cluster, the name of the node that all messages pass through, or `auto`.
     pub home: Option<String>,
+    /// Messages with a higher priority overtake others.
+    pub prioritized: bool,
 }
 
 impl Default for Policy {
@@ -64,6 +66,7 @@ impl Default for Policy {
             exclusive: false,
             last_value_key: None,
             home: None,
+            prioritized: true,
         }
     }
 }

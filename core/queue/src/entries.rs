@@ -203,7 +203,10 @@ impl Entries {
     /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
-        let Policy { ttl_ms, delivery_delay_ms, .. } = *self.policy;
+        let Policy { ttl_ms, delivery_delay_ms, prioritized, .. } = *self.policy;
+        if !prioritized {
+            head.ignore_priority();
+        }
         if self.dead_letters {
             head.ttl_ms = 0;
             return;

@@ -120,7 +120,7 @@ impl Packed {
     }
 
     pub(crate) fn level(&self) -> u8 {
-        self.priority.min(9)
+        Head::level_of(self.priority, self.head().flags)
     }
 
     pub(crate) fn state(&self) -> State {

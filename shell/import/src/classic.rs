@@ -11,7 +11,7 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     // Classic leaves the limit of redeliveries to its client.
     *out.section("queues") =
         table([("dead_letter", DEAD_LETTERS.into()), ("expiry", DEAD_LETTERS.into()), ("delivery_limit", 0.into())]);
-    broker.omit_part("default prioritizedMessages=false", reasons::of("prioritizedMessages"));
+    out.rules.insert("#".into(), table([("prioritized", false.into())]));
     broker.get("id");
     ["persistent", "schedulerSupport", "useVirtualTopics"].into_iter().for_each(|name| broker.expect(name, "true"));
     out.set("broker", "name", broker.get("brokerName"), text);
@@ -72,7 +72,7 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     let maps = broker.all("destinationPolicy/policyMap");
     let all = Vec::from_iter(maps.into_iter().flat_map(|map| entries(map, "policyEntries", "policyEntry")));
     for (pattern, entry) in &all {
-        entry.expect("prioritizedMessages", "true");
+        out.rule(pattern, "prioritized", entry.get("prioritizedMessages"), flag);
         out.rule(pattern, "exclusive", entry.get("allConsumersExclusiveByDefault"), flag);
         out.rule(pattern, "auto_delete", entry.get("gcInactiveDestinations").filter(|_| purges), flag);
         out.rule(
@@ -100,9 +100,14 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     }
     // Classic applies only the most specific entry, while these patterns inherit from each other.
     let (name, no) = (Value::from(DEAD_LETTERS), Value::from(false));
-    for (key, default) in
-        [("dead_letter", &name), ("expiry", &name), ("discard_expired", &no), ("exclusive", &no), ("auto_delete", &no)]
-    {
+    for (key, default) in [
+        ("dead_letter", &name),
+        ("expiry", &name),
+        ("discard_expired", &no),
+        ("exclusive", &no),
+        ("auto_delete", &no),
+        ("prioritized", &no),
+    ] {
         if out.rules.values().any(|rule| rule.get(key).is_some_and(|value| value != default)) {
             all.iter().for_each(|(pattern, _)| {
                 _ = out.rules.entry(pattern.clone()).or_default().entry(key).or_insert(default.clone())

@@ -40,10 +40,6 @@ const REASONS: &[(&str, &str)] = &[
     ("maximumconnections connectionsallowed", "amqp.max_connections is one limit for all listeners"),
     ("framesize", "limits.max_message_bytes is one limit for all listeners"),
     ("autodeleteaddresses autocreateaddresses", "topics follow auto_create and auto_delete of their pattern"),
-    (
-        "prioritized",
-        "messages are always delivered by priority; producers that need strict order must use one priority",
-    ),
     ("schedulersupport", "delivery delays always work"),
     ("plugin bean interceptor hooks transformer", "Java code cannot run in this broker"),
     (

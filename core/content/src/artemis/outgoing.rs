@@ -85,7 +85,7 @@ impl Outgoing<'_> {
             durable: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
             expiration: derived::expiration(head, fields.absolute_expiry_time.unwrap_or(0), self.wall_offset_ms),
             timestamp: fields.creation_time.unwrap_or(0),
-            priority: head.level(),
+            priority: head.shown_priority().min(9),
             properties: map.finish(),
         }
     }

@@ -51,7 +51,7 @@ pub(super) fn convert<'a>(source: &Source<'a>, content: &'a [u8], to: &'a mut Bu
         group_id: field("group-id", fields.group_id)?,
         group_sequence: fields.group_sequence.unwrap_or(0).cast_signed(),
         persistent: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
-        priority: head.level().cast_signed(),
+        priority: head.shown_priority().min(9).cast_signed(),
         expiration: fields.absolute_expiry_time.unwrap_or(0).max(0),
         timestamp: fields.creation_time.unwrap_or(0),
         marshalled_properties: properties(&view, source.strings, &mut to.properties)?,

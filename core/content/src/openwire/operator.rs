@@ -85,7 +85,7 @@ impl NewMessage {
     pub fn to_amqp10(&self) -> Option<Vec<u8>> {
         let Some(message) = self.openwire() else { return Some(self.encoded.to_vec()) };
         let (head, mut out) = (super::head(&message, 0, 0), Vec::new());
-        Header { durable: Some(head.persistent()), priority: Some(head.priority), ..Header::default() }
+        Header { durable: Some(head.persistent()), priority: Some(head.shown_priority()), ..Header::default() }
             .encode(&mut out);
         out.extend_from_slice(&convert(&message, MAX_IMPORTED_BYTES).ok()??);
         Some(out)

@@ -106,7 +106,7 @@ impl<'a> Outgoing<'a> {
             .optional("amq-msg-type", (has_length && self.kind == Kind::Text).then_some("text"))
             .optional("content-type", content_type)
             .header("persistent", head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID))
-            .header("priority", head.level())
+            .header("priority", head.shown_priority().min(9))
             .header("timestamp", properties.creation_time.unwrap_or(0))
             .header("expires", derived::expiration(head, stated_expiry, wall_offset_ms))
             .optional("redelivered", (deliveries > 0).then_some(true))

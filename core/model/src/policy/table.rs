@@ -115,6 +115,8 @@ impl PolicySetting {
             "Keep only the newest waiting message for each value of this property";
         "home", Node, home, optional(property), show_optional,
             "Node of the cluster that all messages pass through, or auto";
+        "prioritized", Flag, prioritized, parse, show,
+            "Deliver messages with a higher priority first";
     };
 
     /// Returns the setting with this name.

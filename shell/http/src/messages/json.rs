@@ -60,7 +60,7 @@ pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
         _ => Object::new(),
     };
     object.insert("durable".into(), message.head.persistent().into());
-    object.insert("priority".into(), message.head.priority.into());
+    object.insert("priority".into(), message.head.shown_priority().into());
     object.insert("delivery_count".into(), message.deliveries.into());
     if let Some(letter) = &message.overlay.dead_letter {
         let letter = json!({

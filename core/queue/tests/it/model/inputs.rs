@@ -166,6 +166,8 @@ impl World {
 
     pub(crate) fn head(&self, priority: u8, persistent: bool) -> Head {
         let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+        // Only a producer states a priority above 9.
+        let flags = if priority > 9 { flags.with(HeadFlags::PRIORITY_SAID) } else { flags };
         // The time of arrival tells the number, so that the oldest can be checked.
         Head {
             arrived_ms: 1_000 + self.next,
