@@ -11,6 +11,8 @@ pub(crate) enum Expression {
     Literal(Value<'static>),
     Header(Field<'static>),
     Property(String),
+    /// A property whose text counts as the number or boolean that it spells.
+    Converted(String),
     Arithmetic(Box<Expression>, Vec<(Operator, Expression)>),
     Compare(Comparison, Box<[Expression; 2]>),
     /// The value, then the lower and the upper bound.
@@ -36,6 +38,7 @@ impl Expression {
             Expression::Literal(value) => return value.borrowed(),
             Expression::Header(field) => return message.get(*field),
             Expression::Property(name) => return message.get(Field::Property(name)),
+            Expression::Converted(name) => return message.get(Field::Property(name)).parsed(),
             Expression::Arithmetic(first, rest) => {
                 let first = first.evaluate(message);
                 return rest
@@ -69,6 +72,29 @@ impl Expression {
             Expression::Or(terms) => combine(true, terms.iter().map(|term| term.truth(message))),
         };
         truth.map_or(Value::Null, Value::Bool)
+    }
+
+    /// Converts the properties that this expression uses as numbers or booleans. Returns whether there are any.
+    pub(crate) fn convert_text(&mut self) -> bool {
+        let may_be_text = |side: &Expression| {
+            matches!(side, Expression::Literal(Value::Text(_)) | Expression::Property(_) | Expression::Header(_))
+        };
+        let operands: Vec<&mut Expression> = match self {
+            Expression::Property(name) => {
+                *self = Expression::Converted(core::mem::take(name));
+                return true;
+            }
+            Expression::Compare(comparison, sides) if !comparison.needs_order() && sides.iter().all(may_be_text) => {
+                return false;
+            }
+            Expression::Compare(_, sides) => sides.iter_mut().collect(),
+            Expression::Arithmetic(first, rest) => rest.iter_mut().map(|(_, it)| it).chain([&mut **first]).collect(),
+            Expression::Between { operands, .. } => operands.iter_mut().collect(),
+            Expression::Not(operand) => return operand.convert_text(),
+            Expression::And(terms) | Expression::Or(terms) => terms.iter_mut().collect(),
+            _ => return false,
+        };
+        operands.into_iter().fold(false, |any, operand| operand.convert_text() | any)
     }
 
     pub(crate) fn equality(&self) -> Option<(Field<'_>, Key<'_>)> {

@@ -29,6 +29,9 @@ pub const MAX_DEPTH: usize = 64;
 /// The longest `LIKE` pattern, in characters.
 pub const MAX_PATTERN_CHARS: usize = 1024;
 
+/// Ends the text of a selector that converts strings. The term is always true, so that any broker can parse it.
+const CONVERTS: &str = " AND 'convert_string_expressions' <> ''";
+
 /// A parsed selector. Two selectors are equal if their texts are.
 #[derive(Clone, Debug)]
 pub struct Selector {
@@ -42,7 +45,25 @@ impl Selector {
     /// # Errors
     /// The text is not a valid condition, or exceeds a limit.
     pub fn parse(text: &str) -> Result<Selector, SyntaxError> {
-        Ok(Selector { condition: parser::parse(text)?, text: text.into() })
+        let mut condition = parser::parse(text)?;
+        if text.ends_with(CONVERTS) {
+            condition.convert_text();
+        }
+        Ok(Selector { condition, text: text.into() })
+    }
+
+    /// As [`Selector::parse`], but a string property also compares as the number or boolean that it spells.
+    ///
+    /// # Errors
+    /// As for [`Selector::parse`].
+    pub fn parse_converting(text: &str) -> Result<Selector, SyntaxError> {
+        let mut plain = Selector::parse(text)?;
+        if plain.condition.convert_text() { Selector::parse(&[text, CONVERTS].concat()) } else { Ok(plain) }
+    }
+
+    /// The text without the term that [`Selector::parse_converting`] adds.
+    pub fn written_text(&self) -> &str {
+        self.text.strip_suffix(CONVERTS).unwrap_or(&self.text)
     }
 
     /// The text that was parsed.

@@ -118,6 +118,15 @@ impl Value<'_> {
         }
     }
 
+    /// Returns the number or boolean that a text spells, and any other value as it is.
+    pub(crate) fn parsed(self) -> Self {
+        let Value::Text(text) = &self else { return self };
+        let text = text.trim();
+        let flag = || [("true", true), ("false", false)].into_iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
+        let double = || text.parse().ok().filter(|it: &f64| it.is_finite()).map(Value::Double);
+        text.parse().ok().map(Value::Integer).or_else(double).or_else(|| Some(Value::Bool(flag()?.1))).unwrap_or(self)
+    }
+
     fn as_double(&self) -> Option<f64> {
         match *self {
             Value::Integer(number) => Some(number as f64),

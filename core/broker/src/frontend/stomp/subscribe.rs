@@ -22,7 +22,7 @@ fn is_set(frame: &Frame, header: &str) -> bool {
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
     let mut options = ConsumerOptions::default();
     if let Some(text) = frame.get("selector").filter(|text| !text.trim().is_empty()) {
-        options.selector = Some(Selector::parse(text).map_err(|error| invalid(error.to_string()))?.into());
+        options.selector = Some(Selector::parse_converting(text).map_err(|error| invalid(error.to_string()))?.into());
     }
     options.priority = frame.value("activemq.priority", "a 32-bit integer")?.unwrap_or(0);
     options.exclusive = is_set(frame, "activemq.exclusive");

@@ -75,7 +75,7 @@ impl Subscriptions<'_> {
 
     fn handle(&mut self, mail: TopicsMail) {
         match mail {
-            TopicsMail::Join(mut join) => match self.subscription_for(&join) {
+            TopicsMail::Join(mut join) => match self.subscription_for(&mut join) {
                 Ok(id) => {
                     if !join.is_lookup {
                         self.queues.topics_mut().set_preceding(id, std::mem::take(&mut join.preceding));
@@ -189,8 +189,15 @@ impl Subscriptions<'_> {
         self.queues.topics_mut().restore_overlaps(self.topology);
     }
 
-    fn subscription_for(&mut self, join: &Join) -> Result<QueueId, Error> {
-        let Join { from, user, binding: wanted, is_lookup, .. } = join;
+    fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
+        // A change of protocol must not replace a subscription, which would discard its messages.
+        if let Binding { key: Some(key), selector: Some(wanted), .. } = &mut join.binding
+            && let Some(current) = self.topology.subscriptions().by_key(key).and_then(|(_, it)| it.selector.as_ref())
+            && current.written_text() == wanted.written_text()
+        {
+            *wanted = current.clone();
+        }
+        let join @ Join { from, user, binding: wanted, is_lookup, .. } = &*join;
         let topic = self.topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
             return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
