@@ -1,10 +1,12 @@
 //! STOMP messages, which are stored as AMQP 1.0 in the JMS mapping.
 
 mod incoming;
+mod json_map;
 mod outgoing;
 
 pub(crate) use incoming::correlation_id;
 pub use incoming::{Arrival, Body, Incoming};
+pub use json_map::{TRANSFORMATION, transform};
 pub use outgoing::{Delivery, Outgoing};
 
 use packhorse_model::Temporary;

@@ -1,5 +1,6 @@
 //! From a `SEND` frame to stored content.
 
+use super::json_map::TRANSFORMATION_ERROR;
 use super::{Target, is_reserved};
 use crate::{Error, ErrorKind};
 use crate::{amqp10, schedule};
@@ -10,6 +11,7 @@ use packhorse_model::{DuplicateId, Head};
 use packhorse_stomp::{Frame, HeaderError};
 
 /// The values of `x-opt-jms-msg-type`.
+const MAP_MESSAGE: i8 = 2;
 const BYTES_MESSAGE: i8 = 3;
 const TEXT_MESSAGE: i8 = 5;
 /// The AMQP constructors of a binary and a string with a 32-bit length.
@@ -62,6 +64,8 @@ pub struct Incoming<'a> {
     pub default_durable: bool,
     /// The sender's name, if the broker adds it.
     pub user: Option<&'a str>,
+    /// The result of [`super::transform`], if that was applied. After a success, the body is the encoded map.
+    pub transformed: Option<Result<(), String>>,
     /// Broker time, in milliseconds.
     pub broker_ms: u64,
     /// Milliseconds since the Unix epoch.
@@ -88,13 +92,19 @@ impl Incoming<'_> {
 
         let (section, constructor) = if body.is_text { (Section::Value, STRING32) } else { (Section::Data, BINARY32) };
         codec::put_descriptor(out, section.code().into());
-        out.push(constructor);
-        out.extend_from_slice(&body.length.to_be_bytes());
+        if self.transformed != Some(Ok(())) {
+            out.push(constructor);
+            out.extend_from_slice(&body.length.to_be_bytes());
+        }
         Ok(Arrival { head, duplicate_id })
     }
 
     fn put_annotations(&self, body: Body, delay_ms: u64, out: &mut Vec<u8>) {
-        let message_type = if body.is_text { TEXT_MESSAGE } else { BYTES_MESSAGE };
+        let message_type = match self.transformed {
+            Some(Ok(())) => MAP_MESSAGE,
+            _ if body.is_text => TEXT_MESSAGE,
+            _ => BYTES_MESSAGE,
+        };
         let always = [("x-opt-jms-msg-type", message_type), ("x-opt-jms-dest", self.to.jms_kind())];
         let reply_to = self.reply_to.map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
         message::write_annotations(out, |map| {
@@ -129,7 +139,12 @@ impl Incoming<'_> {
 
     fn put_application_properties(&self, out: &mut Vec<u8>) {
         let is_mapped = |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
-        let mut properties = self.frame.headers().filter(|&(name, value)| !is_mapped(name, value)).peekable();
+        let error = self.transformed.as_ref().and_then(|result| result.as_ref().err());
+        let error = error
+            .filter(|_| self.frame.get(TRANSFORMATION_ERROR).is_none())
+            .map(|text| (TRANSFORMATION_ERROR, text.as_str()));
+        let mut properties =
+            self.frame.headers().filter(|&(name, value)| !is_mapped(name, value)).chain(error).peekable();
         if properties.peek().is_some() {
             codec::put_descriptor(out, Section::ApplicationProperties.code().into());
             ValueWriter::map(out, |map| {

@@ -1,5 +1,6 @@
 //! From AMQP content to the headers and the body of a `MESSAGE` frame.
 
+use super::json_map::{self, TRANSFORMATION, TRANSFORMATION_ERROR};
 use super::{Target, is_reserved};
 use crate::amqp10::{self, CONTENT_TYPE, jms_correlation_id};
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
@@ -40,6 +41,8 @@ pub struct Outgoing<'a> {
     view: MessageView<'a>,
     properties: Properties<'a>,
     kind: Kind,
+    /// The header that reports a transformation or its failure.
+    transformed: Option<(&'static str, String)>,
     /// The body, except for its last `unread` bytes.
     pub body: Cow<'a, [u8]>,
     /// Bytes of the body that follow in chunks.
@@ -54,7 +57,7 @@ impl<'a> Outgoing<'a> {
             Some(Ok(view)) => (view, read_body(&view)),
             _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
         };
-        Outgoing { delivery, view, properties: view.properties(), kind, body, unread: 0 }
+        Outgoing { delivery, view, properties: view.properties(), kind, transformed: None, body, unread: 0 }
     }
 
     /// Describes a message whose body follows in chunks.
@@ -65,7 +68,33 @@ impl<'a> Outgoing<'a> {
             MessageKind::Bytes | MessageKind::Object | MessageKind::Blob => Kind::Bytes,
         };
         let view = MessageView::stored(&outline.fields);
-        Outgoing { delivery, view, properties: view.properties(), kind, body: Cow::default(), unread: outline.length }
+        Outgoing {
+            delivery,
+            view,
+            properties: view.properties(),
+            kind,
+            transformed: None,
+            body: Cow::default(),
+            unread: outline.length,
+        }
+    }
+
+    /// Applies the transformation that the subscription or else the message asks for. Text and bytes stay as they are.
+    pub fn transform(&mut self, wanted: Option<&str>) {
+        if self.kind != Kind::Encoded && self.properties.content_type != Some(amqp10::JAVA_OBJECT) {
+            return;
+        }
+        let Some(name) = wanted.or_else(|| self.view.application_property(TRANSFORMATION)?.as_text()) else { return };
+        if matches!(name, json_map::NAME | "jms-json")
+            && self.unread == 0
+            && let Some(BodySection::Value(value)) = self.view.body().next()
+            && let Some(json) = value.as_map().and_then(json_map::write)
+        {
+            (self.kind, self.body) = (Kind::Text, json.into_bytes().into());
+            self.transformed = Some((TRANSFORMATION, json_map::NAME.into()));
+        } else {
+            self.transformed = Some((TRANSFORMATION_ERROR, json_map::unsupported(name)));
+        }
     }
 
     /// Returns the message's id, if every version of STOMP can repeat it in an `ACK`.
@@ -123,7 +152,11 @@ impl<'a> Outgoing<'a> {
             frame.header("original-destination", derived::sent_to(letter.address.as_str(), self.destination()));
             frame.header(FAILURE_CAUSE, derived::failure_cause(letter)).header(ORIGINAL_EXPIRATION, stated_expiry);
         }
+        if let Some((name, value)) = &self.transformed {
+            frame.header(name, value);
+        }
         let is_written = |name: &str| match name {
+            _ if self.transformed.as_ref().is_some_and(|(written, _)| *written == name) => true,
             CONTENT_TYPE => content_type.is_some(),
             "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),
             _ => name.is_empty() || is_reserved(name),

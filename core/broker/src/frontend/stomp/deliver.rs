@@ -23,10 +23,11 @@ impl Encoder for ServerEncoder {
         let (Heading { id, terms, delivery, temporaries, is_outstanding }, env) = (heading, broker.env());
         let Deliver { head, deliveries, overlay, key, .. } = &delivery.message;
         let history = Delivery { head, deliveries: *deliveries, overlay: overlay.as_deref() };
-        let message = match stored {
+        let mut message = match stored {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
         };
+        message.transform(terms.transformation.as_deref());
         // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would name the wrong message.
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
         let message_id = message.message_id().filter(|id| !is_ambiguous(id)).unwrap_or_else(|| {

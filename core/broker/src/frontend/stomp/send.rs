@@ -3,7 +3,7 @@
 use super::destinations::{destination, resolve};
 use super::{Connection, invalid};
 use crate::content::MAX_WHOLE_BYTES;
-use crate::content::stomp::{Arrival, Body, Incoming};
+use crate::content::stomp::{Arrival, Body, Incoming, TRANSFORMATION, transform};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, LARGE_FROM_BYTES};
 use crate::mail::{Pacing, Payload};
@@ -69,6 +69,8 @@ impl Connection {
 
     /// Addresses the message, and puts what precedes its body into `content`.
     fn encode(&mut self, broker: &mut Broker<'_>, body: Body) -> Result<Arrival, Error> {
+        let name = self.frame.get(TRANSFORMATION).filter(|name| body.is_text && *name != "jms-byte");
+        let transformed = name.map(|name| transform(name, &self.sender.body).map(|map| self.sender.body = map));
         let (Sender { content, address, message_id, .. }, channel) = (&mut self.sender, &mut self.channel);
         let (number, env) = (channel.channel_state().command, broker.env());
         let to = destination(broker, &channel.temporaries, &self.frame, address)?;
@@ -81,6 +83,7 @@ impl Connection {
             to,
             reply_to: self.frame.identifier("reply-to")?.map(|text| resolve(&channel.temporaries, text, false)),
             default_durable,
+            transformed,
             user: channel.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name),
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,

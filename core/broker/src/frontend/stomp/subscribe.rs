@@ -2,7 +2,7 @@
 
 use super::destinations::destination;
 use super::{Connection, invalid};
-use crate::content::stomp::Target;
+use crate::content::stomp::{TRANSFORMATION, Target};
 use crate::error::{Error, ErrorKind};
 use crate::links::{AddressOptions, Broker, ConsumerSpec, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
@@ -70,6 +70,7 @@ impl Connection {
             name: id.into(),
             destination: destination.trim_end().strip_suffix(options).unwrap_or(destination).into(),
             has_wildcards: has_wildcards && target.is_topic,
+            transformation: frame.identifier(TRANSFORMATION)?.map(Box::from),
             ack,
             browses,
             prefetch: prefetch.unwrap_or(DEFAULT_PREFETCH).clamp(1, MAX_PREFETCH),

@@ -33,6 +33,8 @@ pub(crate) struct Terms {
     /// As the client wrote it, without options.
     pub(crate) destination: Box<str>,
     pub(crate) has_wildcards: bool,
+    /// The form in which the client wants bodies.
+    pub(crate) transformation: Option<Box<str>>,
     pub(crate) ack: AckMode,
     pub(crate) browses: bool,
     /// The limits on unacknowledged messages.
