@@ -47,6 +47,8 @@ pub struct Policy {
     pub home: Option<String>,
     /// Messages with a higher priority overtake others.
     pub prioritized: bool,
+    /// How many of its latest messages a topic keeps for retroactive consumers.
+    pub retroactive_messages: u32,
 }
 
 impl Default for Policy {
@@ -67,6 +69,7 @@ impl Default for Policy {
             last_value_key: None,
             home: None,
             prioritized: true,
+            retroactive_messages: 0,
         }
     }
 }

@@ -1,10 +1,11 @@
 //! `activemq.xml`.
 
-use crate::output::{Convert, Output, factor, flag, integer, millis, size, table, text};
+use crate::output::{Convert, Output, count, factor, flag, integer, millis, size, table, text};
 use crate::reasons;
 use crate::source::Element;
 use toml::{Table, Value};
 
+const RECOVERY: &str = "subscriptionRecoveryPolicy";
 const DEAD_LETTERS: &str = "ActiveMQ.DLQ";
 
 pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
@@ -27,6 +28,7 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
         }
     }
     policies(broker, out);
+    retention(broker, out);
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
         for (pattern, policy) in entries(map, "redeliveryPolicyEntries", "redeliveryPolicy") {
             redelivery(policy, &pattern, out);
@@ -57,6 +59,9 @@ fn listener(connector: Element<'_>, out: &mut Output<'_>) {
 fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<(String, Element<'a>)> {
     let listed = map.all(&format!("{list}/{name}")).into_iter().filter_map(|entry| {
         if entry.get("topic").is_some() {
+            if !entry.all(RECOVERY).is_empty() {
+                return None;
+            }
             entry.omit("a pattern applies to queues and topics alike, so only the entries for queues are translated");
             return None;
         }
@@ -112,6 +117,20 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
             all.iter().for_each(|(pattern, _)| {
                 _ = out.rules.entry(pattern.clone()).or_default().entry(key).or_insert(default.clone())
             });
+        }
+    }
+}
+
+fn retention(broker: Element<'_>, out: &mut Output<'_>) {
+    let entries = ["defaultEntry", "policyEntries"]
+        .map(|list| broker.all(&format!("destinationPolicy/policyMap/{list}/policyEntry")));
+    for entry in entries.concat() {
+        let pattern = entry.get("topic").map_or("#".into(), |item| item.text.replace('>', "#"));
+        for (kind, default) in [("lastImage", 1), ("fixedCount", 100)] {
+            for policy in entry.all(&format!("{RECOVERY}/{kind}SubscriptionRecoveryPolicy")) {
+                out.rules.entry(pattern.clone()).or_default().insert("retroactive_messages".into(), default.into());
+                out.rule(&pattern, "retroactive_messages", policy.get("maximumSize"), count);
+            }
         }
     }
 }

@@ -40,6 +40,10 @@ const REASONS: &[(&str, &str)] = &[
     ("maximumconnections connectionsallowed", "amqp.max_connections is one limit for all listeners"),
     ("framesize", "limits.max_message_bytes is one limit for all listeners"),
     ("autodeleteaddresses autocreateaddresses", "topics follow auto_create and auto_delete of their pattern"),
+    (
+        "subscriptionrecovery retroactive",
+        "set retroactive_messages, which counts messages; consumers must ask for them",
+    ),
     ("schedulersupport", "delivery delays always work"),
     ("plugin bean interceptor hooks transformer", "Java code cannot run in this broker"),
     (

@@ -12,13 +12,8 @@ use std::sync::Arc;
 const PRIORITY: [&str; 2] = ["consumer-priority", "consumer.priority"];
 const EXCLUSIVE: [&str; 2] = ["exclusive", "consumer.exclusive"];
 /// Options of ActiveMQ Classic that have no effect, as over OpenWire (`docs/missing-features.md`).
-const IGNORED: [&str; 5] = [
-    "consumer.dispatchAsync",
-    "consumer.maximumPendingMessageLimit",
-    "consumer.retroactive",
-    "producer.dispatchAsync",
-    "producer.windowSize",
-];
+const IGNORED: [&str; 4] =
+    ["consumer.dispatchAsync", "consumer.maximumPendingMessageLimit", "producer.dispatchAsync", "producer.windowSize"];
 
 /// What an address asks of a consumer. A producer checks the options and ignores them.
 #[derive(Debug, Default)]
@@ -27,6 +22,7 @@ pub(crate) struct AddressOptions {
     exclusive: Option<bool>,
     selector: Option<Arc<Selector>>,
     no_local: bool,
+    is_retroactive: bool,
     /// Applies where the protocol has no credit of its own.
     pub(crate) prefetch: Option<u32>,
 }
@@ -50,6 +46,7 @@ impl AddressOptions {
                 }
                 _ if EXCLUSIVE.contains(&key) => options.exclusive = Some(flag()?),
                 "consumer.noLocal" => options.no_local = flag()?,
+                "consumer.retroactive" => options.is_retroactive = flag()?,
                 "consumer.prefetchSize" => {
                     options.prefetch = Some(value.parse().map_err(|_| invalid("must be a number of messages"))?);
                 }
@@ -75,6 +72,7 @@ impl AddressOptions {
         spec.options.priority = self.priority.unwrap_or(spec.options.priority);
         spec.options.exclusive = self.exclusive.unwrap_or(spec.options.exclusive);
         spec.options.selector = self.selector.or(spec.options.selector.take());
+        spec.topic.is_retroactive |= self.is_retroactive;
         spec.topic.no_local = self.no_local.then(|| ClientKey::of(client_id)).or(spec.topic.no_local);
     }
 }

@@ -12,6 +12,7 @@ pub(crate) struct TopicSpec {
     pub(crate) no_local: Option<ClientKey>,
     /// See [`Join::is_lookup`].
     pub(crate) is_lookup: bool,
+    pub(crate) is_retroactive: bool,
     /// See [`Join::preceding`].
     pub(crate) preceding: Vec<Pattern>,
 }
@@ -19,12 +20,21 @@ pub(crate) struct TopicSpec {
 impl ConsumerSpec {
     /// The selector becomes the subscription's, so that messages which do not match are never stored for it.
     pub(super) fn join(&self, from: LinkRef, user: &Principal, topic: &QueueName) -> TopicsMail {
-        let TopicSpec { ref key, shared, no_local, is_lookup, ref preceding } = *self.topic;
+        let TopicSpec { ref key, shared, no_local, is_lookup, is_retroactive, ref preceding } = *self.topic;
         let mut options = self.options.clone();
         let (topic, selector) = (Pattern::of_topic(topic), options.selector.take());
         let binding = Binding { key: key.clone(), shared, topic, selector, no_local };
         let (user, subscription, preceding) = (user.clone(), self.subscription, preceding.clone());
-        TopicsMail::Join(Box::new(Join { from, user, binding, is_lookup, preceding, subscription, options }))
+        TopicsMail::Join(Box::new(Join {
+            from,
+            user,
+            binding,
+            is_lookup,
+            is_retroactive,
+            preceding,
+            subscription,
+            options,
+        }))
     }
 }
 

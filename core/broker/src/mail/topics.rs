@@ -126,6 +126,8 @@ pub(crate) struct Join {
     pub(crate) binding: Binding,
     /// The link has looked the subscription up, usually to remove it. It must exist and have no other consumer.
     pub(crate) is_lookup: bool,
+    /// A new subscription begins with the messages that its topics have retained.
+    pub(crate) is_retroactive: bool,
     /// The earlier members of a composite destination. The subscription leaves their topics to them.
     pub(crate) preceding: Vec<Pattern>,
     pub(crate) subscription: Subscription,

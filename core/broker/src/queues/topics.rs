@@ -12,6 +12,7 @@ mod hosted;
 mod limits;
 mod overlaps;
 mod publishers;
+mod retained;
 mod subscriptions;
 
 pub(crate) use subscriptions::Subscriptions;
@@ -59,6 +60,7 @@ pub(super) struct Topics {
     /// The subscriptions with a request on a detour, and the later requests that must not overtake it.
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
+    retained: retained::Retained,
     rounds: Rounds,
     hosted: Hosted,
     /// Targets that messages have been offered to in this turn.
@@ -101,7 +103,7 @@ pub(super) struct Source {
     unreported: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Target {
     place: Place,
     /// Its copies name their topic, because its pattern has wildcards.
@@ -204,6 +206,7 @@ impl TopicsMut<'_> {
         }
         self.topics.sources.remove(queue.name(), slot);
         self.topics.backlogged.remove(&slot);
+        self.topics.retained.truncate(slot, 0);
         self.topics.limited.remove(cx, slot, queue.id());
     }
 

@@ -117,6 +117,8 @@ impl PolicySetting {
             "Node of the cluster that all messages pass through, or auto";
         "prioritized", Flag, prioritized, parse, show,
             "Deliver messages with a higher priority first";
+        "retroactive_messages", SmallCount, retroactive_messages, parse, show,
+            "Latest messages that a topic keeps in memory for retroactive consumers";
     };
 
     /// Returns the setting with this name.

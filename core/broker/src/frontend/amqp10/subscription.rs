@@ -59,7 +59,7 @@ impl Lookup {
 
     pub(super) fn spec(&self) -> TopicSpec {
         let Binding { ref key, shared, no_local, .. } = *self.binding;
-        TopicSpec { key: key.clone(), shared, no_local, is_lookup: true, preceding: Vec::new() }
+        TopicSpec { is_retroactive: false, key: key.clone(), shared, no_local, is_lookup: true, preceding: Vec::new() }
     }
 
     /// Returns the source that the subscription was created with.

@@ -208,6 +208,7 @@ impl Connection {
                 key: info.subscription_name.map(|name| self.subscription_key(name, topics)),
                 no_local: info.no_local.then(|| ClientKey::of(&self.session.peer.client_id)),
                 preceding: preceding.clone(),
+                is_retroactive: info.retroactive,
                 ..TopicSpec::default()
             };
             let name = QueueName::new(&member.name).ok().filter(|_| member.kind == DestinationKind::Topic);

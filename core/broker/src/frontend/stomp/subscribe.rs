@@ -89,7 +89,12 @@ impl Connection {
         let spec = ConsumerSpec {
             subscription: Subscription { pre_settled: false, browses: terms.browses, bridges: false },
             options: consumer_options(&self.frame)?,
-            topic: Box::new(TopicSpec { key, no_local, ..TopicSpec::default() }),
+            topic: Box::new(TopicSpec {
+                key,
+                no_local,
+                is_retroactive: is_set(&self.frame, "activemq.retroactive"),
+                ..TopicSpec::default()
+            }),
             default_outcome: Outcome::Acknowledge,
         };
         Ok(Command::Subscribe { address, spec, terms: Box::new(terms) })

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::mail::{ClientKey, Message, Payload};
 use crate::publish::RemoteCopy;
 use crate::queues::publish::enqueue;
+use packhorse_lane::wire::Audience;
 use packhorse_model::{EntryKey, Head, Overlay, Sequence};
 use packhorse_queue::{Enqueue, Input};
 use packhorse_store::Op;
@@ -67,8 +68,33 @@ impl TopicsMut<'_> {
 
     /// Returns whether any target took the message.
     pub(super) fn fan_out(&mut self, cx: &mut Context, slot: usize, message: &Publication<'_>) -> bool {
-        let Publication { head, ref payload, prefix, publisher, sequence } = *message;
         let mut source = self.driver.sources.remove(slot).expect("the queue fans out");
+        let is_routed = self.copy_to_targets(cx, slot, &source, message);
+        if let limit @ 1.. = self.driver.slots[slot].policy().retroactive_messages
+            && !matches!(source.audience, Some(Audience::Subscription { .. }))
+        {
+            self.topics.retained.add(cx, slot, self.topics.serial, message, limit);
+        }
+        source.published += 1;
+        if !is_routed {
+            source.unrouted += 1;
+            source.unreported += 1;
+            self.driver.slots.wake(slot);
+        }
+        self.topics.work += 1 + source.targets.len();
+        self.driver.sources.insert(slot, source);
+        is_routed
+    }
+
+    #[inline(always)]
+    pub(super) fn copy_to_targets(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        source: &Source,
+        message: &Publication<'_>,
+    ) -> bool {
+        let Publication { head, ref payload, prefix, publisher, sequence } = *message;
         let (start, topic) = (payload.bytes().unwrap_or(prefix), self.driver.slots[slot].name().clone());
         let location = Location {
             broker: cx.storage.broker_id(),
@@ -118,14 +144,6 @@ impl TopicsMut<'_> {
                 cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
             }
         }
-        source.published += 1;
-        if !is_routed {
-            source.unrouted += 1;
-            source.unreported += 1;
-            self.driver.slots.wake(slot);
-        }
-        self.topics.work += 1 + source.targets.len();
-        self.driver.sources.insert(slot, source);
         is_routed
     }
 }

@@ -197,19 +197,19 @@ impl Subscriptions<'_> {
         {
             *wanted = current.clone();
         }
-        let join @ Join { from, user, binding: wanted, is_lookup, .. } = &*join;
+        let join @ Join { user, binding: wanted, is_lookup, .. } = &*join;
         let topic = self.topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
             return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
         }
-        let Some(key) = &wanted.key else { return self.create_subscription(user, wanted, from.shard) };
+        let Some(key) = &wanted.key else { return self.create_for(join) };
         let existing = self.queues.topics().find_subscription(self.topology, key);
         if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
         }
         self.queues.topics().check_other_nodes(self.cx, join)?;
         let Some((id, current)) = existing else {
-            return self.create_subscription(user, wanted, from.shard);
+            return self.create_for(join);
         };
         // Knowing the name must not be enough to destroy a subscription to another topic.
         if current.topic != wanted.topic || !self.cx.may_use_temporary(user, current.topic.as_name()) {
@@ -219,10 +219,19 @@ impl Subscriptions<'_> {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, {problem}")));
         }
         if !current.takes_same_messages(wanted) {
-            return self.create_subscription(user, wanted, from.shard);
+            return self.create_for(join);
         }
         self.topology.define_subscription(self.cx, id, Some(wanted.clone().into()));
         self.topology.record_subscription(self.cx, id);
+        Ok(id)
+    }
+
+    fn create_for(&mut self, join: &Join) -> Result<QueueId, Error> {
+        let id = self.create_subscription(&join.user, &join.binding, join.from.shard)?;
+        if join.is_retroactive {
+            self.queues.topics_mut().set_preceding(id, join.preceding.clone());
+            self.queues.topics_mut().replay(self.cx, id);
+        }
         Ok(id)
     }
 

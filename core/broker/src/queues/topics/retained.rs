@@ -1,0 +1,94 @@
+//! The latest messages of topics, which a new retroactive subscription gets first. They are kept in memory only.
+
+use super::fan_out::Publication;
+use super::{Source, TopicsMut};
+use crate::context::Context;
+use crate::mail::{ClientKey, Payload};
+use bytes::Bytes;
+use packhorse_model::{Head, HeadFlags, QueueId, Sequence, SortedMap, sort_by};
+use std::collections::VecDeque;
+
+/// All topics together may use this fraction of `limits.memory_bytes`, up to what one turn can replay.
+const MEMORY_DIVISOR: u64 = 16;
+const MAX_BYTES: u64 = 16 << 20;
+/// Estimated memory of a message without its content.
+const OVERHEAD_BYTES: u64 = 256;
+
+#[derive(Clone, Debug)]
+struct Message {
+    serial: u64,
+    head: Head,
+    content: Bytes,
+    publisher: ClientKey,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Retained {
+    /// By the slot of the topic, oldest first.
+    messages: SortedMap<usize, VecDeque<Message>>,
+    /// The slot of each message, by its serial number.
+    by_age: SortedMap<u64, usize>,
+    bytes: u64,
+}
+
+impl Retained {
+    /// Adds a message unless it is large. `serial` must ascend.
+    #[cold]
+    pub(super) fn add(&mut self, cx: &Context, slot: usize, serial: u64, message: &Publication<'_>, limit: u32) {
+        let Some(content) = message.payload.bytes().map(Bytes::copy_from_slice) else { return };
+        self.bytes += content.len() as u64 + OVERHEAD_BYTES;
+        self.by_age.insert(serial, slot);
+        let kept = Message { serial, head: message.head, content, publisher: message.publisher };
+        self.messages.entry(slot).or_default().push_back(kept);
+        self.truncate(slot, limit as usize);
+        while self.bytes > MAX_BYTES.min(cx.config.memory_bytes / MEMORY_DIVISOR)
+            && let Some((_, &oldest)) = self.by_age.first_key_value()
+        {
+            self.truncate(oldest, self.messages[&oldest].len() - 1);
+        }
+    }
+
+    /// Keeps only the latest `count` messages of a topic.
+    pub(super) fn truncate(&mut self, slot: usize, count: usize) {
+        let Some(messages) = self.messages.get_mut(&slot) else { return };
+        for message in messages.drain(..messages.len().saturating_sub(count)) {
+            self.by_age.remove(&message.serial);
+            self.bytes -= message.content.len() as u64 + OVERHEAD_BYTES;
+        }
+        if messages.is_empty() {
+            self.messages.remove(&slot);
+        }
+    }
+}
+
+impl TopicsMut<'_> {
+    /// Gives a new subscription the retained messages of its topics, in the order of their publication.
+    pub(super) fn replay(&mut self, cx: &mut Context, subscription: QueueId) {
+        let mut all = Vec::new();
+        for slot in Vec::from_iter(self.topics.sources_feeding(subscription)) {
+            let limit = self.driver.slots[slot].policy().retroactive_messages;
+            self.topics.retained.truncate(slot, limit as usize);
+            all.extend(self.topics.retained.messages.get(&slot).into_iter().flatten().map(|it| (slot, it.clone())));
+            if limit > 0 {
+                // What still waits in the topic is newer than these messages.
+                self.source_mut(slot).targets.entry(subscription).and_modify(|target| target.since = 0);
+            }
+        }
+        sort_by(&mut all, |a, b| a.1.serial.cmp(&b.1.serial));
+        for (slot, Message { mut head, content, publisher, .. }) in all {
+            // Nothing was promised for these copies, so they need not exceed what one batch may store.
+            if cx.storage.is_batch_full() {
+                head.flags = head.flags.without(HeadFlags::PERSISTENT);
+            }
+            let payload = Payload::Shared(content);
+            if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms()) && cx.storage.has_space_for(&head, &payload)
+            {
+                let Source { audience, targets, .. } = self.source_mut(slot);
+                let only = SortedMap::from_iter([(subscription, targets[&subscription].clone())]);
+                let source = Source { audience: *audience, targets: only, ..Source::default() };
+                let message = Publication { head, payload, prefix: &[], publisher, sequence: Sequence::MIN };
+                self.copy_to_targets(cx, slot, &source, &message);
+            }
+        }
+    }
+}
