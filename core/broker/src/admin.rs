@@ -9,6 +9,7 @@ mod management;
 mod messages;
 mod queue_commands;
 pub(crate) mod reports;
+mod routing;
 mod scan;
 mod settings;
 mod survey;

@@ -177,12 +177,19 @@ impl Catalog {
         }
     }
 
-    pub(crate) fn recover(&mut self, meta: &Meta) {
+    /// Takes in a stored record, which only the registry keeps. Returns it if it is of a routing kind.
+    pub(crate) fn recover(&mut self, meta: &Meta, is_registry: bool) -> Option<(Kind, String, Option<Bytes>)> {
         let definition = Definition::decode(meta.value.as_deref().unwrap_or_default());
         // Continuing without a record could bring back a right that was revoked.
         let (position, definition) = u64::decode(&meta.key).ok().zip(definition.ok()).expect("the catalog is valid");
-        self.unapplied.insert((definition.kind, definition.name.clone()));
-        self.insert(position, Entry { definition, source: None });
+        let routing = Kind::from_number(definition.kind).filter(|kind| kind.is_routing());
+        let route = routing.map(|kind| (kind, definition.name.clone(), self.value_of(&definition).cloned()));
+        self.is_stored |= route.is_none();
+        if is_registry {
+            self.unapplied.extend(route.is_none().then(|| (definition.kind, definition.name.clone())));
+            self.insert(position, Entry { definition, source: None });
+        }
+        route
     }
 
     fn insert(&mut self, position: u64, entry: Entry) {
@@ -193,12 +200,14 @@ impl Catalog {
         } else {
             self.conflicts.remove(&key);
         }
-        let is_frequent = matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
+        let is_routing = Kind::from_number(*kind).is_some_and(Kind::is_routing);
+        let is_frequent = is_routing
+            || matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
             || *kind == Kind::User as u8 && name.contains(":token:");
         self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
-        (self.has_changed, self.is_stored) = (true, true);
+        (self.has_changed, self.is_stored) = (true, self.is_stored || !is_routing);
     }
 
     /// Has a definition's service told of it again.

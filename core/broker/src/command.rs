@@ -5,6 +5,7 @@ mod clients;
 mod management;
 mod messages;
 mod network;
+mod routing;
 mod settings;
 mod spans;
 mod survey;
@@ -25,6 +26,7 @@ pub use network::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
     Traffic,
 };
+pub use routing::{ForwardingRule, RoutingCommand, RoutingReply};
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};

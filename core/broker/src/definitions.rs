@@ -48,6 +48,7 @@ impl Reconciler<'_> {
     pub(crate) fn on_event(&mut self, event: ServiceEvent) {
         match event {
             ServiceEvent::Started => self.import(),
+            ServiceEvent::Defined(kind, name) if kind.is_routing() => self.topology.share_route(self.cx, kind, &name),
             ServiceEvent::Defined(kind, name) => self.reconcile(kind, &name, None),
             ServiceEvent::Timer(id) => {
                 if let Some((kind, name)) = self.key_of(QueueId(id)) {

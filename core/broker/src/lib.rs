@@ -48,6 +48,7 @@ pub use command::{CatalogConflict, CatalogReport};
 pub use command::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates, Removal, Scan, Slice,
 };
+pub use command::{ForwardingRule, RoutingCommand, RoutingReply};
 pub use command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use command::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use command::{SettingsCommand, SettingsReport};

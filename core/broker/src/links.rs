@@ -19,6 +19,7 @@ mod node;
 mod open;
 mod options;
 mod other_nodes;
+mod own_txns;
 mod pacing;
 mod peer;
 mod producer;
@@ -26,6 +27,7 @@ mod relay;
 mod reports;
 mod settle;
 mod subscribe;
+mod tallies;
 mod temporary;
 mod transact;
 mod txn_access;
@@ -104,6 +106,8 @@ pub(crate) struct Links {
     /// Producers whose credit is withheld because of the store.
     starved: SortedSet<LinkRef>,
     pauses: Pauses,
+    own_txns: own_txns::OwnTxns,
+    tallies: tallies::Tallies,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: SortedMap<LinkRef, Producer>,
     directory: DirectoryWatch,
@@ -156,7 +160,7 @@ impl Links {
         self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 13] {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 14] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -165,6 +169,7 @@ impl Links {
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
             ("directory watches", self.directory.len()),
+            ("forwarded messages", self.own_txns.len() + self.tallies.len()),
             ("large frames", self.whole_reads.len()),
             ("XA requests across nodes", self.searches.len()),
             ("client ids", self.client_ids.len()),
@@ -268,6 +273,11 @@ impl<'a> Broker<'a> {
             javax_exceptions: cx.javax_exceptions,
             populates_user_id: cx.populates_user_id,
         }
+    }
+
+    #[inline]
+    pub(crate) fn tallies(&mut self) -> &mut tallies::Tallies {
+        &mut self.links.tallies
     }
 
     pub(crate) fn config(&self) -> &Config {

@@ -115,6 +115,8 @@ impl QueueDefinition {
 
 #[derive(Debug)]
 pub(crate) enum TopologyMail {
+    /// From the registry: a definition of a [routing](Kind::is_routing) kind has changed.
+    Route { kind: Kind, name: String, value: Option<Bytes> },
     /// To the registry: shard `from` needs this queue.
     Create { address: Address, from: ShardId, user: Option<Arc<str>> },
     /// From the registry: a user is creating this queue.

@@ -390,8 +390,11 @@ impl Recovery {
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
                     Some(MetaKind::Loan) => lanes.recover_loan(cx, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
-                    Some(MetaKind::Catalog) if cx.shard() == REGISTRY => cx.catalog.recover(&meta),
-                    Some(MetaKind::Catalog) => cx.catalog.set_stored(),
+                    Some(MetaKind::Catalog) => {
+                        if let Some((kind, name, value)) = cx.catalog.recover(&meta, cx.shard() == REGISTRY) {
+                            topology.apply_route(kind, &name, value.as_deref());
+                        }
+                    }
                     Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
                     None => {}

@@ -5,6 +5,7 @@
 
 mod creators;
 mod directory;
+mod forwarding;
 mod names;
 mod policies;
 mod records;
@@ -12,6 +13,7 @@ mod routing;
 mod subscriptions;
 mod transient;
 
+pub(crate) use forwarding::Rule;
 pub(crate) use names::{check_new_name, check_not_service};
 pub(crate) use records::{Record, is_uniform};
 pub(crate) use routing::{Route, check_publishable, virtual_topic_of};
@@ -59,6 +61,7 @@ pub(crate) struct Topology {
     directory: Directory,
     creators: Creators,
     policies: Policies,
+    forwarding: forwarding::Rules,
     subscriptions: Subscriptions,
     max_queues: u32,
     /// Registry only: the id of the next queue.
@@ -86,6 +89,7 @@ impl Topology {
             directory: Directory::new(shards, seed),
             max_queues: Options::default().max_queues,
             creators: Creators::default(),
+            forwarding: Default::default(),
             policies: Policies::new(&Options::default()),
             subscriptions: Subscriptions::default(),
             next_id: QueueId(1),
@@ -272,6 +276,7 @@ impl Topology {
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: TopologyMail) {
         match mail {
+            TopologyMail::Route { kind, name, value } => self.apply_route(kind, &name, value.as_deref()),
             TopologyMail::Create { address, from, user } => {
                 if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
                     cx.outbox.send(from, Body::Topology(TopologyMail::Refused { address, user, error }));

@@ -83,6 +83,23 @@ impl Transactions {
         self.run(cx, queues);
     }
 
+    /// Begins a local transaction of the broker itself. That needs no turn, because its home is this shard.
+    pub(crate) fn begin_own(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        to: packhorse_txn::ReplyTo,
+        client: &str,
+    ) -> packhorse_txn::Reply {
+        self.run(cx, queues);
+        self.home.handle(Input::Declare { to, client: client.into() }, &turn(cx), &mut self.effects);
+        let answer =
+            self.effects.extract_if(.., |it| matches!(it, Effect::Reply { to: other, .. } if *other == to)).next();
+        self.run_effects(cx, queues);
+        let Some(Effect::Reply { reply, .. }) = answer else { unreachable!("a home answers a declare at once") };
+        reply
+    }
+
     /// Sends everything that must precede a request which reaches its home without [`Transactions::submit`].
     pub(crate) fn prepare_request(&mut self, cx: &mut Context, queues: &mut QueueSet, connection: ConnectionId) {
         self.involved.insert(connection);

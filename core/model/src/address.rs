@@ -103,6 +103,11 @@ impl Address {
         name
     }
 
+    /// Returns the form with a scheme, which [`Address::parse`] reads back whatever the name is.
+    pub fn qualified(&self) -> String {
+        alloc::format!("{}://{}", self.kind(), self.name())
+    }
+
     /// Returns the kind of the queue that takes messages for this address.
     pub fn kind(&self) -> QueueKind {
         match self {

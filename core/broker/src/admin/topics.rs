@@ -63,6 +63,7 @@ impl Executor<'_> {
             }
             TopicCommand::SubscriptionPut(definition) => self.put_subscription(id, user, definition),
             TopicCommand::SubscriptionDelete { name, force } => self.delete_subscription(id, user, &name, force),
+            TopicCommand::Routing(command) => self.run_routing_command(id, user, command),
             TopicCommand::Totals(limit) => reply(TopicReply::Totals(self.topic_totals(limit))),
         }
     }

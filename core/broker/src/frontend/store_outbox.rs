@@ -191,9 +191,17 @@ impl Feed {
                 *unanswered -= 1;
                 refused.push((tag, refusal(error)));
             }
-            (Answer::Producer(signal), _, Some(producer)) => {
+            (Answer::Producer(signal), state, Some(producer)) => {
                 self.credit =
                     broker.on_signal(producer, &TxnWork::default(), signal, self.credit).unwrap_or(self.credit);
+                while let Some(resumed) = broker.publish_backlog(producer, &mut TxnWork::default()) {
+                    if let (Some(row), Published::Refused(error)) = (resumed.confirm, resumed.result)
+                        && let State::Publishing { unanswered, refused } = state
+                    {
+                        *unanswered -= 1;
+                        refused.push((row, refusal(error)));
+                    }
+                }
             }
             (Answer::Ended(error), ..) => self.end = Some(refusal(error)),
             _ => {}

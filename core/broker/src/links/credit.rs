@@ -2,6 +2,7 @@
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
 
+use super::tallies::CREDIT_TAG;
 use super::{Broker, Producer, TxnWork};
 use crate::config::Config;
 use crate::mail::{Claim, Overdraft, Request};
@@ -72,6 +73,9 @@ impl Producer {
         if pressure.withholds_credit || pressure.low_space {
             broker.links.starved.insert(self.link);
             return (pressure.low_space && credit > 0).then_some(0);
+        }
+        if broker.links.tallies.awaits(self.link, CREDIT_TAG) {
+            return None;
         }
         if self.route.limited {
             self.ask_queue(broker, credit);

@@ -3,21 +3,25 @@
 //! A large message streams into a file and reaches its queue when that is synced. Later messages of the link wait
 //! behind it in the producer's backlog.
 
+mod copies;
+mod upload;
+
 use super::credit::CreditPolicy;
-use super::relay::{Recipient, Relay};
+use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
     Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal, ProducerSignal, TxnHandle,
 };
 use crate::topology::Route;
-use bytes::Bytes;
+use copies::Copies;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId, TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use std::collections::VecDeque;
 use std::task::Poll;
+use upload::Upload;
 
 /// Size above which a front end must stream a message with [`Broker::write_large`].
 pub(crate) const LARGE_FROM_BYTES: usize = 1 << 20;
@@ -54,20 +58,19 @@ pub(crate) struct Resumed {
     pub(crate) result: Published,
 }
 
-/// A large message that is being written.
+/// Where a backlogged message goes.
 #[derive(Debug)]
-struct Upload {
-    id: LargeId,
-    submitted: u64,
-    written: u64,
+enum Plan {
+    Direct(Recipient),
+    Copies(Box<Copies>),
 }
 
 #[derive(Debug)]
 struct Backlogged {
     message: Publish<'static>,
-    to: Recipient,
-    /// The message's file, until that is synced.
-    unsynced: Option<LargeId>,
+    to: Plan,
+    /// The message's files that are not synced yet.
+    unsynced: Vec<LargeId>,
 }
 
 /// What a front end may know about a producer.
@@ -93,7 +96,7 @@ pub(crate) struct Producer {
     pub(super) credit: CreditPolicy,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
-    upload: Option<Upload>,
+    upload: Option<Box<Upload>>,
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
     uses_credit: bool,
@@ -143,7 +146,7 @@ impl Producer {
 
     /// Returns whether the connection must not be read for this link, given whether that is so now.
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
-        let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.submitted - upload.written);
+        let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.unwritten());
         !self.closed && buffered > if paused { BUFFERED_BYTES / 2 } else { BUFFERED_BYTES }
     }
 
@@ -151,13 +154,15 @@ impl Producer {
     fn update_backlog(&mut self, signal: ProducerSignal) {
         match signal {
             ProducerSignal::LargeSynced(id) => {
-                if let Some(waiting) = self.backlog.iter_mut().find(|waiting| waiting.unsynced == Some(id)) {
-                    waiting.unsynced = None;
-                }
+                self.backlog.iter_mut().for_each(|waiting| waiting.unsynced.retain(|other| *other != id))
             }
             ProducerSignal::DestinationCreated(error) if let Some(first) = self.backlog.front_mut() => {
-                first.to.on_created(error)
+                match &mut first.to {
+                    Plan::Direct(to) => to.on_created(error),
+                    Plan::Copies(copies) => copies.on_created(error),
+                }
             }
+            ProducerSignal::Committed(error) => copies::on_committed(&mut self.backlog, error),
             _ => {}
         }
     }
@@ -196,34 +201,79 @@ impl Broker<'_> {
             }
             Recipient::Creating(_) | Recipient::Refused(_) => unreachable!("only a backlogged message waits"),
         };
-        from.relay.as_mut().expect("the producer is a relay").next = Some(recipient);
+        from.relay.as_mut().expect("the producer is a relay").next = Some(Addressee::One(recipient));
         Ok(())
+    }
+
+    /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to none.
+    pub(crate) fn address_composite(&self, from: &mut Producer, members: &[String]) -> Result<bool, Error> {
+        let (mut addresses, mut default_durable) = (Vec::new(), false);
+        for member in members {
+            addresses.extend(self.address_of(&self.addresses().find_recipient(&from.user, member, false)?));
+            default_durable |= self.check_message(from, Some((member, Some(false))), || None)?;
+        }
+        from.relay.as_mut().expect("the producer is a relay").next = Some(Addressee::Several(addresses));
+        Ok(default_durable)
     }
 
     #[inline]
     pub(crate) fn publish(&mut self, from: &mut Producer, txns: &mut TxnWork, message: Publish<'_>) -> Published {
         from.credit.observe(message.payload.length());
-        let unsynced = message.payload.file();
         let to = match &mut from.relay {
-            None => Recipient::Found(from.route),
+            None => Addressee::One(Recipient::Found(from.route)),
             Some(relay) => relay.next.take().expect("a relayed message was addressed"),
         };
         if !from.uses_credit
             && self.cx.storage.pressure().low_space
             && let Err(error) = self.on_low_space(from.link, txns, &message)
         {
+            self.abort_large(from);
             return Published::Refused(error);
         }
-        if let Recipient::Found(route) = to
-            && unsynced.is_none()
-            && !self.awaits_space(&message)
-            && from.backlog.is_empty()
+        if let Addressee::One(Recipient::Found(route)) = to
+            && self.topology.forwarding().is_empty()
+            && self.may_publish_now(from, &message)
         {
             return self.publish_now(from, route, txns, message);
         }
-        if let Recipient::Missing(_) = to
-            && from.backlog.is_empty()
-        {
+        self.publish_planned(from, to, txns, message)
+    }
+
+    #[inline]
+    fn may_publish_now(&self, from: &Producer, message: &Publish<'_>) -> bool {
+        message.payload.file().is_none() && !self.awaits_space(message) && from.backlog.is_empty()
+    }
+
+    /// Publishes a message that may have to wait, or that may go elsewhere than it says.
+    #[inline(never)]
+    fn publish_planned(
+        &mut self,
+        from: &mut Producer,
+        to: Addressee,
+        txns: &mut TxnWork,
+        mut message: Publish<'_>,
+    ) -> Published {
+        let planned = self.plan(from, to, &mut message);
+        // The plan has taken the files that it needs.
+        self.abort_large(from);
+        let mut unsynced = Vec::from_iter(message.payload.file());
+        let to = match planned {
+            Ok(Plan::Direct(Recipient::Found(route))) if self.may_publish_now(from, &message) => {
+                return self.publish_now(from, route, txns, message);
+            }
+            Ok(Plan::Copies(mut copies)) if copies.are_ready(&message) && self.may_publish_now(from, &message) => {
+                return self.publish_copies(from, &mut copies, txns, &message);
+            }
+            Ok(plan) => plan,
+            Err(error) => {
+                self.discard(txns, &message);
+                return Published::Refused(error);
+            }
+        };
+        if let Plan::Copies(copies) = &to {
+            unsynced.extend(&copies.files);
+        }
+        if !matches!(to, Plan::Direct(Recipient::Found(_))) && from.backlog.is_empty() {
             self.cx.outbox.answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
         let Publish { head, payload, confirm, identity, txn, pacing } = message;
@@ -236,24 +286,43 @@ impl Broker<'_> {
 
     /// Publishes the next message of the backlog, if it is ready.
     pub(crate) fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
-        let first = from.backlog.front_mut().filter(|first| first.unsynced.is_none())?;
+        let first = from.backlog.front_mut().filter(|first| first.unsynced.is_empty())?;
         if !from.closed && self.awaits_space(&first.message) {
             self.links.starved.insert(from.link);
             return None;
         }
-        let Poll::Ready(route) = self.poll_recipient(from.link, &from.user, &mut first.to) else { return None };
-        let message = from.backlog.pop_front()?.message;
+        let progress = match &mut first.to {
+            Plan::Direct(to) => {
+                self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
+            }
+            Plan::Copies(_) => self.poll_copies(from, txns),
+        };
+        let Poll::Ready(progress) = progress else { return None };
+        let Backlogged { message, to, .. } = from.backlog.pop_front()?;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
         let (confirm, txn) = (message.confirm, message.txn);
-        let result = match route.and_then(|route| self.check_space_after_close(from.link, &message).map(|()| route)) {
-            Ok(route) => self.publish_now(from, route, txns, message),
-            Err(error) => {
-                self.discard(txns, &message);
-                Published::Refused(error)
+        let result = match to {
+            Plan::Copies(copies) if copies.are_stored() => {
+                confirm.into_iter().for_each(|tag| self.cx.storage.confirm(from.link, tag, &mut self.cx.outbox));
+                Published::Pending
             }
+            to if let Err(error) = progress.and_then(|()| self.check_space_after_close(from.link, &message)) => {
+                self.discard_planned(txns, &message, &to);
+                self.refuse_copies(from.link, confirm, error)
+            }
+            Plan::Copies(mut copies) => self.publish_copies(from, &mut copies, txns, &message),
+            Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
+            Plan::Direct(_) => unreachable!("the recipient was found"),
         };
         Some(Resumed { confirm, txn, result })
+    }
+
+    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: &Plan) {
+        if let Plan::Copies(copies) = to {
+            copies.files.iter().for_each(|file| self.cx.storage.large().abort(*file));
+        }
+        self.discard(txns, message);
     }
 
     /// Drops a message that will not reach its queue, which fails its transaction.
@@ -264,7 +333,7 @@ impl Broker<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn publish_now(
         &mut self,
         from: &mut Producer,
@@ -318,33 +387,6 @@ impl Broker<'_> {
         Ok(txn)
     }
 
-    /// Appends to the producer's large message, beginning one if necessary.
-    pub(crate) fn write_large(&mut self, from: &mut Producer, bytes: Bytes) -> Result<(), Error> {
-        if !self.cx.storage.can_store(bytes.len() as u64) {
-            return Err(Error::disk_full());
-        }
-        let files = self.cx.storage.large();
-        let upload =
-            from.upload.get_or_insert_with(|| Upload { id: files.create(from.link), submitted: 0, written: 0 });
-        upload.submitted += bytes.len() as u64;
-        files.append(upload.id, bytes);
-        Ok(())
-    }
-
-    /// Completes the producer's large message. The payload must be passed to [`Broker::publish`] next.
-    pub(crate) fn finish_large(&mut self, from: &mut Producer) -> Payload<'static> {
-        let Upload { id, submitted, .. } = from.upload.take().expect("a large message was begun");
-        self.cx.storage.large().finish(id);
-        Payload::Large { id, length: submitted }
-    }
-
-    /// Discards the producer's incomplete large message, if there is one.
-    pub(crate) fn abort_large(&mut self, from: &mut Producer) {
-        if let Some(upload) = from.upload.take() {
-            self.cx.storage.large().abort(upload.id);
-        }
-    }
-
     /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
     #[inline]
     pub(crate) fn renew_credit(&mut self, of: &mut Producer, credit: u32) -> Option<u32> {
@@ -360,12 +402,11 @@ impl Broker<'_> {
         credit: u32,
     ) -> Option<u32> {
         match signal {
-            ProducerSignal::LargeWritten { id, written } => {
-                of.upload.as_mut().filter(|upload| upload.id == id)?.written = written
-            }
-            ProducerSignal::LargeSynced(_) | ProducerSignal::DestinationCreated(_) | ProducerSignal::Backlogged => {
-                of.update_backlog(signal)
-            }
+            ProducerSignal::LargeWritten { id, written } => of.upload.as_mut()?.on_written(id, written),
+            ProducerSignal::LargeSynced(_)
+            | ProducerSignal::DestinationCreated(_)
+            | ProducerSignal::Backlogged
+            | ProducerSignal::Committed(_) => of.update_backlog(signal),
             ProducerSignal::BridgeWindow(window) => {
                 of.credit.window = window;
                 return (credit > window).then_some(window);
@@ -420,10 +461,10 @@ impl Broker<'_> {
         if reason != CloseReason::Lost {
             return (!producer.backlog.is_empty()).then_some(producer);
         }
-        producer.backlog.retain(|Backlogged { message, .. }| {
+        producer.backlog.retain(|Backlogged { message, to, .. }| {
             if message.txn.is_some() {
                 txns.count_backlog(message.txn, -1);
-                self.discard(txns, message);
+                self.discard_planned(txns, message, to);
             }
             message.txn.is_none()
         });

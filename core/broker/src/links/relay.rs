@@ -28,10 +28,18 @@ impl Recipient {
     }
 }
 
+/// What a sender has addressed.
+#[derive(Debug)]
+pub(super) enum Addressee {
+    One(Recipient),
+    /// The members of a composite destination.
+    Several(Vec<Address>),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    /// The recipient of the message that is arriving.
-    pub(super) next: Option<Recipient>,
+    /// The addressee of the message that is arriving.
+    pub(super) next: Option<Addressee>,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }

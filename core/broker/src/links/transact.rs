@@ -343,7 +343,7 @@ fn respond(txns: &mut TxnWork, question: Question, reply: Reply, ended: &mut End
     })
 }
 
-fn failure(reply: Reply) -> Error {
+pub(super) fn failure(reply: Reply) -> Error {
     match reply {
         Reply::Refused(refusal) => NoWork::Limit(refusal).into(),
         Reply::Unknown => NoWork::Unknown.into(),

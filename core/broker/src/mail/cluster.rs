@@ -96,12 +96,27 @@ pub(crate) enum Kind {
     Topic = 5,
     Subscription = 6,
     Bridge = 7,
+    Forward = 8,
 }
 
 impl Kind {
     pub(crate) fn from_number(number: u8) -> Option<Kind> {
-        let all = [Kind::Node, Kind::User, Kind::Home, Kind::Queue, Kind::Topic, Kind::Subscription, Kind::Bridge];
+        let all = [
+            Kind::Node,
+            Kind::User,
+            Kind::Home,
+            Kind::Queue,
+            Kind::Topic,
+            Kind::Subscription,
+            Kind::Bridge,
+            Kind::Forward,
+        ];
         all.into_iter().find(|kind| *kind as u8 == number)
+    }
+
+    /// Returns whether every shard needs the definition to route messages. A single broker keeps these in its catalog too.
+    pub(crate) fn is_routing(self) -> bool {
+        self == Kind::Forward
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -113,6 +128,7 @@ impl Kind {
             Kind::Topic => "topic",
             Kind::Subscription => "subscription",
             Kind::Bridge => "bridge",
+            Kind::Forward => "forwarding rule",
         }
     }
 
@@ -122,7 +138,7 @@ impl Kind {
             Kind::Node | Kind::Bridge => Service::Lifecycle,
             Kind::User => Service::Users,
             Kind::Home => Service::Homes,
-            Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
+            Kind::Queue | Kind::Topic | Kind::Subscription | Kind::Forward => Service::Definitions,
         }
     }
 }

@@ -138,6 +138,8 @@ pub(crate) enum ProducerSignal {
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),
+    /// The broker's own transaction for the link has committed, unless there is an error.
+    Committed(Option<Box<Error>>),
 }
 
 /// Why a connection that publishes without credit is not read.

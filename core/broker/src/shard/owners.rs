@@ -11,7 +11,7 @@ use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
 use crate::links::{Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES, TemporaryService};
-use crate::mail::{Body, Service, ServiceEvent};
+use crate::mail::{Answer, Body, LinkRef, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::queues::QueueSet;
@@ -151,12 +151,12 @@ impl Owners {
             let mut answers = self.cx.outbox.take_answers();
             let mut broker = self.broker();
             for (link, answer) in answers.drain(..) {
-                if let Some(frontend) = connections.by_link(link) {
-                    frontend.on_event(&mut broker, Event::Link(link, answer));
-                } else if link.connection == CURSORS {
-                    Browsing(&mut broker).on_queue_answer(link, answer);
+                if broker.tallies().concerns(link, &answer) {
+                    for answer in broker.tallies().count(link, answer) {
+                        deliver_answer(&mut broker, connections, link, answer);
+                    }
                 } else {
-                    connections.store_outbox.on_event(&mut broker, Event::Link(link, answer));
+                    deliver_answer(&mut broker, connections, link, answer);
                 }
             }
             self.cx.outbox.recycle_answers(answers);
@@ -164,7 +164,9 @@ impl Owners {
                 match answer.control().connection {
                     CALLING_NODES => ClusterXa::of(&mut self.broker()).answer_caller(&answer),
                     OTHER_NODES => self.broker().branches().answer_forwarded(&answer),
-                    connection => connections.notify(&mut self.broker(), connection, Event::Transaction(answer)),
+                    _ => self
+                        .broker()
+                        .deliver_txn_answer(answer, |broker, id, event| connections.notify(broker, id, event)),
                 }
             }
             self.deliver_events(connections);
@@ -186,5 +188,16 @@ impl Owners {
     pub(super) fn take_effects(&mut self, out: &mut Vec<Effect>) {
         self.transactions.flush_remote_work(&mut self.cx);
         self.cx.outbox.take_effects(out);
+    }
+}
+
+#[inline(always)]
+fn deliver_answer(broker: &mut Broker<'_>, connections: &mut Connections, link: LinkRef, answer: Answer) {
+    if let Some(frontend) = connections.by_link(link) {
+        frontend.on_event(broker, Event::Link(link, answer));
+    } else if link.connection == CURSORS {
+        Browsing(broker).on_queue_answer(link, answer);
+    } else {
+        connections.store_outbox.on_event(broker, Event::Link(link, answer));
     }
 }

@@ -4,7 +4,11 @@
 //! reachable under that name.
 
 use super::Topology;
+use super::forwarding::{Rule, Rules};
+use crate::catalog::Change;
+use crate::context::Context;
 use crate::error::{Error, ErrorKind};
+use crate::mail::{Body, Kind, TopologyMail};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 
 /// Prefixes that a link always interprets if the queue behind them exists.
@@ -26,6 +30,37 @@ impl Route {
 }
 
 impl Topology {
+    #[inline]
+    pub(crate) fn forwarding(&self) -> &Rules {
+        &self.forwarding
+    }
+
+    /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in force.
+    pub(crate) fn define_route(&mut self, cx: &mut Context, kind: Kind, name: &str, value: Option<Vec<u8>>) {
+        cx.define(kind, name, value, Change::Explicit);
+        self.share_route(cx, kind, name);
+    }
+
+    /// Registry only: gives all shards the catalog's value of such a definition.
+    pub(crate) fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
+        let value = cx.catalog.value(kind, name).cloned();
+        cx.outbox
+            .send_to_others(|| Body::Topology(TopologyMail::Route { kind, name: name.into(), value: value.clone() }));
+        self.apply_route(kind, name, value.as_deref());
+    }
+
+    pub(crate) fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        if kind == Kind::Forward {
+            self.forwarding.set(name, value.and_then(|value| Rule::decode(name, value)));
+        }
+    }
+
+    /// Returns the address of a queue or a topic, unless it was deleted.
+    pub(crate) fn address_of(&self, id: QueueId) -> Option<Address> {
+        let name = self.directory.by_id(id)?.name.clone();
+        Some(if id.kind() == QueueKind::Topic { Address::Topic(name) } else { Address::Queue(name) })
+    }
+
     /// Parses the address of a link. With `bare_is_topic`, a name without a prefix means a topic.
     pub(crate) fn link_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
         if QUEUE_PREFIXES.iter().any(|prefix| text.starts_with(prefix))

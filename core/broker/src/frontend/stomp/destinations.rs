@@ -3,6 +3,7 @@
 use crate::content::stomp::Target;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
+use crate::mail::MAX_MEMBERS;
 use crate::session::{Command, Temporaries};
 use packhorse_model::{Temporary, split_options};
 use packhorse_stomp::{Frame, is_composite};
@@ -34,26 +35,38 @@ pub(super) fn new_temporary(temporaries: &Temporaries, frame: &Frame) -> Result<
     let is_new = |text: &&str| {
         (text.starts_with(TEMP_QUEUE) || text.starts_with(TEMP_TOPIC)) && temporaries.name_of(text).is_none()
     };
-    let named = [frame.identifier("destination")?, frame.identifier("reply-to")?];
-    let alias = named.into_iter().flatten().map(alias_in).find(is_new);
+    let named = frame.identifier("destination")?.into_iter().flat_map(split).chain(frame.identifier("reply-to")?);
+    let alias = named.map(alias_in).find(is_new);
     Ok(alias.map(|alias| Command::OpenTemporary { alias: alias.into(), is_topic: alias.starts_with(TEMP_TOPIC) }))
 }
 
-/// Returns the destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with its form for
+/// Splits a composite destination. Any other is its only member.
+fn split(text: &str) -> impl Iterator<Item = &str> + Clone {
+    let is_list = is_composite(split_options(text.trim()).0);
+    text.split(move |it| is_list && it == ',').map(str::trim)
+}
+
+/// Returns the destinations that a frame names.
+pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clone, Error> {
+    let members = split(frame.required("destination")?);
+    match members.clone().count() {
+        ..=MAX_MEMBERS => Ok(members),
+        count => {
+            Err(super::invalid(format!("a composite destination must have 1 to {MAX_MEMBERS} members, got {count}")))
+        }
+    }
+}
+
+/// Returns one destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with its form for
 /// the link layer, which keeps them.
 pub(super) fn destination<'a>(
     broker: &Broker<'_>,
     temporaries: &'a Temporaries,
     frame: &'a Frame,
+    text: &'a str,
     address: &mut String,
 ) -> Result<Target<'a>, Error> {
-    let text = frame.required("destination")?.trim();
     let (plain, options) = split_options(text);
-    if is_composite(plain) {
-        let advice = "write a name with a comma as queue://NAME or topic://NAME";
-        let text = format!("STOMP supports one destination per frame, got \"{text:.200}\"; {advice}");
-        return Err(Error::new(ErrorKind::NotImplemented, text));
-    }
     let target = resolve(temporaries, plain, frame.is_multicast()?);
     if plain.starts_with(REMOTE) && Temporary::parse(target.name).is_none() {
         let text = format!("the temporary destination \"{plain:.200}\" does not exist");

@@ -1,6 +1,6 @@
 //! `SEND`. A large body of bytes streams into its file. Text is buffered, because it is stored with its length in front.
 
-use super::destinations::{destination, resolve};
+use super::destinations::{destination, members, resolve};
 use super::{Connection, invalid};
 use crate::content::MAX_WHOLE_BYTES;
 use crate::content::stomp::{Arrival, Body, Incoming, TRANSFORMATION, transform};
@@ -73,8 +73,12 @@ impl Connection {
         let transformed = name.map(|name| transform(name, &self.sender.body).map(|map| self.sender.body = map));
         let (Sender { content, address, message_id, .. }, channel) = (&mut self.sender, &mut self.channel);
         let (number, env) = (channel.channel_state().command, broker.env());
-        let to = destination(broker, &channel.temporaries, &self.frame, address)?;
-        let default_durable = channel.producers.address_next(broker, address)?;
+        let (mut members, mut others) = (members(&self.frame)?, Vec::new());
+        let to = destination(broker, &channel.temporaries, &self.frame, members.next().unwrap_or_default(), address)?;
+        for member in members {
+            destination(broker, &channel.temporaries, &self.frame, member, others.push_mut(String::new()))?;
+        }
+        let default_durable = channel.producers.address_next(broker, address, others)?;
         message_id.clear();
         let _ = write!(message_id, "{}:{number}", self.handshake.session);
         let message = Incoming {

@@ -79,7 +79,13 @@ impl Connection {
     }
 
     pub(super) fn subscribe<'a>(&self, broker: &Broker<'_>, address: &'a mut String) -> Result<Command<'a>, Error> {
-        let target = destination(broker, &self.channel.temporaries, &self.frame, address)?;
+        let target = destination(
+            broker,
+            &self.channel.temporaries,
+            &self.frame,
+            self.frame.required("destination")?.trim(),
+            address,
+        )?;
         let (terms, key) = (self.read_terms(target, broker.options_in(address))?, self.durable_key()?);
         if key.is_some() && !target.is_topic {
             return Err(invalid(format!("only a topic can have a durable subscription, got \"{target}\"")));

@@ -16,8 +16,17 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// Sets the destination of the next message. Returns whether that is persistent if it does not say.
-    pub(crate) fn address_next(&mut self, broker: &Broker<'_>, to: &str) -> Result<bool, Error> {
+    /// Sets the destinations of the next message. Returns whether that is persistent if it does not say.
+    pub(crate) fn address_next(
+        &mut self,
+        broker: &Broker<'_>,
+        to: &str,
+        mut others: Vec<String>,
+    ) -> Result<bool, Error> {
+        if !others.is_empty() {
+            others.insert(0, to.into());
+            return broker.address_composite(self.relay(), &others);
+        }
         broker.check_message(self.relay(), Some((to, Some(false))), || None)
     }
 

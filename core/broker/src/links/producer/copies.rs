@@ -1,0 +1,283 @@
+//! Messages that go to other destinations than their link's: by forwarding rules, or to a composite destination.
+//!
+//! Each copy takes the ordinary publish path. Outside the sender's transaction, several copies share one of the broker's
+//! own. A link has one such transaction at a time, which keeps its order, and the next one takes all that have waited.
+
+use super::{Backlogged, Plan, Producer, Publish, Published};
+use crate::content::MessageFields;
+use crate::error::{Error, ErrorKind};
+use crate::links::relay::{Addressee, Recipient};
+use crate::links::tallies::CREDIT_TAG;
+use crate::links::{Broker, TxnWork};
+use crate::mail::{Answer, LinkRef, Pacing, Payload, Principal, Receipt, Request, STORE_OUTBOX, TxnHandle};
+use crate::topology::Route;
+use packhorse_model::{Address, DuplicateId, Identity, LargeId};
+use packhorse_txn::Cause;
+use std::cell::LazyCell;
+use std::collections::VecDeque;
+use std::task::{Poll, ready};
+
+/// Maximum messages in one transaction.
+const BATCH: usize = 512;
+
+#[derive(Debug, PartialEq)]
+enum State {
+    New,
+    /// A transaction with other messages has failed, so the next has only this one.
+    Alone,
+    Committing,
+    Ended(Result<(), Error>),
+}
+
+#[derive(Debug)]
+pub(super) struct Copies {
+    /// Each destination, and whether the sender has named it, and so counts as its creator.
+    targets: Vec<(Recipient, bool)>,
+    /// For a large message, the files of all copies but one.
+    pub(super) files: Vec<LargeId>,
+    state: State,
+}
+
+impl Copies {
+    fn routes(&self) -> impl Iterator<Item = Route> {
+        self.targets.iter().filter_map(|(to, _)| if let Recipient::Found(route) = to { Some(*route) } else { None })
+    }
+
+    fn exist(&self) -> bool {
+        self.routes().count() == self.targets.len()
+    }
+
+    /// Returns whether [`Broker::publish_copies`] can be called.
+    pub(super) fn are_ready(&self, message: &Publish<'_>) -> bool {
+        self.exist() && (message.txn.is_some() || self.targets.len() == 1)
+    }
+
+    pub(super) fn are_stored(&self) -> bool {
+        self.state == State::Ended(Ok(()))
+    }
+
+    pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
+        if let Some((to, _)) = self.targets.iter_mut().find(|(to, _)| matches!(to, Recipient::Creating(_))) {
+            to.on_created(error);
+        }
+    }
+}
+
+impl Backlogged {
+    fn copies(&mut self) -> Option<&mut Copies> {
+        if let Plan::Copies(copies) = &mut self.to { Some(copies) } else { None }
+    }
+
+    /// A failed transaction discards its files, so a large message shares none.
+    fn may_share_txn(&self) -> bool {
+        matches!(&self.to, Plan::Copies(copies) if copies.state == State::New && copies.exist())
+            && self.message.txn.is_none()
+            && self.message.payload.file().is_none()
+    }
+}
+
+pub(super) fn on_committed(backlog: &mut VecDeque<Backlogged>, error: Option<Box<Error>>) {
+    let result = error.map_or(Ok(()), |error| Err(*error));
+    let batch = backlog.iter_mut().map_while(Backlogged::copies).take_while(|it| it.state == State::Committing);
+    let batch = Vec::from_iter(batch);
+    let is_final = result.is_ok() || batch.len() == 1;
+    batch.into_iter().for_each(|it| it.state = if is_final { State::Ended(result.clone()) } else { State::Alone });
+}
+
+impl Broker<'_> {
+    pub(super) fn address_of(&self, to: &Recipient) -> Option<Address> {
+        match to {
+            Recipient::Found(route) => self.topology.address_of(route.queue),
+            Recipient::Missing(address) | Recipient::Creating(address) => Some(address.clone()),
+            Recipient::Refused(_) => None,
+        }
+    }
+
+    fn addresses_of(&self, to: &Addressee) -> Vec<Address> {
+        match to {
+            Addressee::One(to) => Vec::from_iter(self.address_of(to)),
+            Addressee::Several(addresses) => addresses.clone(),
+        }
+    }
+
+    /// Returns how many queues may get the message that is arriving.
+    pub(super) fn most_copies(&self, from: &Producer) -> usize {
+        let own = Addressee::One(Recipient::Found(from.route));
+        let sources = self.addresses_of(from.relay.as_ref().and_then(|relay| relay.next.as_ref()).unwrap_or(&own));
+        if sources.is_empty() { 1 } else { self.topology.forwarding().expand(&sources, |_| None).len() }
+    }
+
+    /// Decides where a message goes.
+    pub(super) fn plan(
+        &mut self,
+        from: &mut Producer,
+        to: Addressee,
+        message: &mut Publish<'_>,
+    ) -> Result<Plan, Error> {
+        let rules = self.topology.forwarding();
+        let sources = match to {
+            Addressee::One(to) if self.address_of(&to).is_none_or(|it| rules.of(&it).next().is_none()) => {
+                return Ok(Plan::Direct(to));
+            }
+            to => self.addresses_of(&to),
+        };
+        let targets = {
+            let fields =
+                LazyCell::new(|| MessageFields::new(&message.head, from.fields_of(message), message.payload.length()));
+            rules.expand(&sources, |selector| Some(selector.matches(&*fields)))
+        };
+        self.plan_copies(from, &sources, targets, message)
+    }
+
+    fn plan_copies(
+        &mut self,
+        from: &mut Producer,
+        sources: &[Address],
+        targets: Vec<Address>,
+        message: &mut Publish<'_>,
+    ) -> Result<Plan, Error> {
+        let find = |address: Address| {
+            let is_named = sources.contains(&address);
+            Ok((self.topology.resolve(&address)?.map_or(Recipient::Missing(address), Recipient::Found), is_named))
+        };
+        let targets: Vec<_> = targets.into_iter().map(find).collect::<Result<_, Error>>()?;
+        let mut files = Vec::new();
+        if let Some(upload) = &mut from.upload {
+            let changed =
+                || Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again");
+            files = upload.files.split_off(upload.files.len().checked_sub(targets.len() - 1).ok_or_else(changed)?);
+            files.iter().for_each(|file| self.cx.storage.large().finish(*file));
+        }
+        message.identity = self.identify_copies(from, &sources[0], message);
+        if message.pacing == Pacing::Credit {
+            // The link's credit does not follow these queues, so they use their overflow allowance.
+            message.pacing = Pacing::Refusable;
+        }
+        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New })))
+    }
+
+    /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
+    /// messages. So the copies get an id that is derived from both.
+    fn identify_copies(&self, from: &Producer, source: &Address, message: &Publish<'_>) -> Option<Identity> {
+        let (id, number) = match message.identity {
+            _ if self.cx.config.duplicate_ids.max == 0 => return None,
+            Some(Identity::Id(id)) => (id.0, 0),
+            Some(Identity::Number(numbered)) => (numbered.producer.0, numbered.number),
+            // The row is deleted after the commit, and a crash may come between the two.
+            None if from.link.connection == STORE_OUTBOX => {
+                (DuplicateId::of(from.fields_of(message)).0, message.confirm?)
+            }
+            None => return None,
+        };
+        Some(Identity::Id(DuplicateId::of(&[&id[..], &number.to_be_bytes(), source.qualified().as_bytes()].concat())))
+    }
+
+    /// Advances the first message of the backlog, until its copies are stored or ready.
+    pub(super) fn poll_copies(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Poll<Result<(), Error>> {
+        let Some(Backlogged { message, to: Plan::Copies(copies), .. }) = from.backlog.front_mut() else {
+            unreachable!("the first message has copies")
+        };
+        match &copies.state {
+            State::Committing => return Poll::Pending,
+            State::Ended(result) => return Poll::Ready(result.clone()),
+            State::New | State::Alone => {}
+        }
+        for (to, is_named) in &mut copies.targets {
+            let creator = if *is_named { &from.user } else { &Principal::System };
+            *to = Recipient::Found(ready!(self.poll_recipient(from.link, creator, to))?);
+        }
+        if copies.are_ready(message) && copies.state == State::New {
+            return Poll::Ready(Ok(()));
+        }
+        let (handle, mut backlog) = (self.begin_own(txns, "packhorse.forwarding")?, std::mem::take(&mut from.backlog));
+        let count = backlog.iter().take(BATCH).take_while(|waiting| waiting.may_share_txn()).count().max(1);
+        for Backlogged { message, to, .. } in backlog.iter_mut().take(count) {
+            let Plan::Copies(copies) = to else { continue };
+            if std::mem::replace(&mut copies.state, State::Committing) == State::New {
+                self.withhold_confirm(from, copies, txns, message);
+            }
+            // A refusal has failed the transaction.
+            drop(self.send_copies(from, copies, txns, message, Some(handle)));
+            if message.payload.file().is_some() {
+                message.payload = Payload::Slice(&[]);
+            }
+        }
+        from.backlog = backlog;
+        self.commit_own(txns, handle, from.link);
+        Poll::Pending
+    }
+
+    /// Makes the confirm wait for the destinations that are full, as it would for the link's own.
+    fn withhold_confirm(&mut self, from: &Producer, copies: &Copies, txns: &mut TxnWork, message: &Publish<'_>) {
+        if let Some(tag) = message.confirm.filter(|_| message.pacing == Pacing::Refusable)
+            && self.await_capacity(from, copies, txns, tag)
+        {
+            self.links.tallies.expect(from.link, tag, 1);
+        }
+    }
+
+    /// Returns whether any answer follows.
+    fn await_capacity(&mut self, from: &Producer, copies: &Copies, txns: &mut TxnWork, tag: u64) -> bool {
+        // Any confirm deletes a row of the outbox.
+        let may_wait = !from.closed && from.link.connection != STORE_OUTBOX;
+        for route in copies.routes().filter(|route| route.limited && may_wait) {
+            txns.may_be_blocked = true;
+            self.links.tallies.expect(from.link, tag, 1);
+            self.request(route.queue, Request::AwaitCapacity(Receipt { link: from.link, tag }));
+        }
+        self.links.tallies.awaits(from.link, tag)
+    }
+
+    pub(super) fn publish_copies(
+        &mut self,
+        from: &mut Producer,
+        copies: &mut Copies,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) -> Published {
+        self.send_copies(from, copies, txns, message, message.txn)
+    }
+
+    fn send_copies(
+        &mut self,
+        from: &mut Producer,
+        copies: &mut Copies,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+        txn: Option<TxnHandle>,
+    ) -> Published {
+        let (mut files, mut result) = (std::mem::take(&mut copies.files), Published::Pending);
+        for route in copies.routes() {
+            let length = message.payload.length();
+            let payload = files.pop().map_or_else(|| message.payload.clone(), |id| Payload::Large { id, length });
+            txns.may_be_blocked |= route.limited;
+            let next = self.publish_now(from, route, txns, Publish { payload, txn, ..*message });
+            if !matches!(result, Published::Refused(_)) {
+                result = next;
+            }
+        }
+        if let (Published::Refused(_), Some(handle)) = (&result, txn) {
+            txns.fail_txn(self, handle, Cause::OperationFailed);
+        }
+        if from.uses_credit && from.relay.is_none() && !self.links.tallies.awaits(from.link, CREDIT_TAG) {
+            self.await_capacity(from, copies, txns, CREDIT_TAG);
+        }
+        result
+    }
+
+    /// Returns the result for a backlogged message that no queue has stored.
+    pub(super) fn refuse_copies(&mut self, link: LinkRef, confirm: Option<u64>, error: Error) -> Published {
+        let Some(tag) = confirm.filter(|tag| self.links.tallies.awaits(link, *tag)) else {
+            return Published::Refused(error);
+        };
+        self.cx.outbox.answer(link, Answer::Rejected { tag, error });
+        Published::Pending
+    }
+}
+
+impl Producer {
+    /// Returns at least the part of the arriving message that precedes its body.
+    fn fields_of<'a>(&'a self, message: &'a Publish<'_>) -> &'a [u8] {
+        message.payload.bytes().or(self.upload.as_ref().map(|upload| &*upload.fields)).unwrap_or_default()
+    }
+}

@@ -1,0 +1,61 @@
+//! Combines the answers of several queues to one message.
+
+use crate::error::Error;
+use crate::mail::{Answer, LinkRef, ProducerSignal};
+use packhorse_model::SortedMap;
+
+/// The tag of the answers that a producer's credit waits for. No front end uses it.
+pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
+
+/// For each link and tag: the missing answers, and the first error.
+#[derive(Debug, Default)]
+pub(crate) struct Tallies(SortedMap<(LinkRef, u64), (usize, Option<Box<Error>>)>);
+
+impl Tallies {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
+        self.0.entry((link, tag)).or_default().0 += answers;
+    }
+
+    #[inline]
+    pub(super) fn awaits(&self, link: LinkRef, tag: u64) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&(link, tag))
+    }
+
+    /// Returns whether an answer must pass through [`Tallies::count`].
+    #[inline]
+    pub(crate) fn concerns(&self, link: LinkRef, answer: &Answer) -> bool {
+        !self.0.is_empty()
+            && match *answer {
+                Answer::Confirmed { first, last } => self.0.range((link, first)..=(link, last)).next().is_some(),
+                Answer::Rejected { tag, .. } => self.awaits(link, tag),
+                _ => false,
+            }
+    }
+
+    /// Returns what the link is to be told.
+    pub(crate) fn count(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
+        match answer {
+            Answer::Confirmed { first, last } => {
+                (first..=last).filter_map(|tag| self.count_one(link, tag, None)).collect()
+            }
+            Answer::Rejected { tag, error } => Vec::from_iter(self.count_one(link, tag, Some(error.into()))),
+            other => vec![other],
+        }
+    }
+
+    fn count_one(&mut self, link: LinkRef, tag: u64, error: Option<Box<Error>>) -> Option<Answer> {
+        if let Some((missing @ 2.., first_error)) = self.0.get_mut(&(link, tag)) {
+            (*missing, *first_error) = (*missing - 1, first_error.take().or(error));
+            return None;
+        }
+        Some(match self.0.remove(&(link, tag)).and_then(|(_, first)| first).or(error) {
+            _ if tag == CREDIT_TAG => Answer::Producer(ProducerSignal::StoreChanged),
+            Some(error) => Answer::Rejected { tag, error: *error },
+            None => Answer::Confirmed { first: tag, last: tag },
+        })
+    }
+}
