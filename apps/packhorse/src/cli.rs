@@ -59,6 +59,9 @@ pub(crate) enum Verb {
     /// List, create and delete the subscriptions of topics
     #[command(subcommand)]
     Subscription(crate::topics::SubscriptionVerb),
+    /// List, create and delete rules that copy or redirect messages
+    #[command(subcommand)]
+    Forward(crate::forward::ForwardVerb),
     /// Inspect transactions and resolve in-doubt XA branches
     ///
     /// An XID can be written as format:hex:hex, in the JDBC notation format_base64_base64, or in the SQL notation

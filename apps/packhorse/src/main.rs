@@ -16,6 +16,7 @@ mod clients;
 mod credentials;
 mod definitions;
 mod endpoint;
+mod forward;
 mod generate;
 mod http;
 mod import;
@@ -153,6 +154,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Link(verb) => clients::run::<LinkPage, _>(&verb, |filters| filters.queue.as_deref()),
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
+        Verb::Forward(verb) => forward::run(verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),
         Verb::Bridge(verb) => network::bridge::run(&verb),

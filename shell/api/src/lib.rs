@@ -21,6 +21,7 @@ pub mod nodes;
 pub mod operations;
 pub mod problem;
 pub mod queues;
+pub mod routing;
 pub mod settings;
 pub mod status;
 pub mod topics;

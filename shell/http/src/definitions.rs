@@ -1,4 +1,4 @@
-//! `/api/v1/definitions`: queues, topics, durable subscriptions and bridges as one TOML document.
+//! `/api/v1/definitions`: queues, topics, durable subscriptions, forwarding rules and bridges as one TOML document.
 
 mod export;
 mod import;
@@ -18,7 +18,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
-use packhorse_broker::{Bridge, Command, Reply, SubscriptionDefinition};
+use packhorse_broker::{Bridge, Command, ForwardingRule, Reply, SubscriptionDefinition};
 use packhorse_model::{PolicyPatch, ShardId};
 
 const MAX_BYTES: usize = 16 << 20;
@@ -32,6 +32,7 @@ enum Definition {
     Topic(String),
     Subscription(SubscriptionDefinition, QueueState),
     Bridge(Box<Bridge>),
+    Forward(ForwardingRule),
 }
 
 /// What an operator has set on a queue, or on the queue of a subscription.
@@ -51,9 +52,17 @@ impl Definition {
                 let client = subscription.client_id.as_ref().map(|id| format!(" of client {id:?}")).unwrap_or_default();
                 format!("subscription {:?}{client}", subscription.name.as_deref().unwrap_or_default())
             }
+            Definition::Forward(rule) => format!("forward {:?}", rule.name),
             Definition::Bridge(bridge) => format!("bridge {:?}", bridge.name),
         }
     }
+}
+
+/// Returns the fields of an API body, without its name.
+fn fields_of(body: impl serde::Serialize) -> serde_json::Map<String, serde_json::Value> {
+    let mut fields = serde_json::json!(body).as_object().cloned().unwrap_or_default();
+    fields.remove("name");
+    fields
 }
 
 async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
@@ -63,7 +72,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     }
 }
 
-/// Export the definitions of queues, topics, durable subscriptions and bridges
+/// Export the definitions of queues, topics, durable subscriptions, forwarding rules and bridges
 ///
 /// The document has no messages, users or passwords, and nothing from the configuration file.
 #[cfg_attr(test, utoipa::path(

@@ -17,6 +17,7 @@ mod directory;
 mod erased;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod forwards;
 mod gateway;
 mod messages;
 mod metrics;

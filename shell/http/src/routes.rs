@@ -6,7 +6,8 @@ use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::users::{self, permissions, tokens};
 use crate::{
-    backup, catalog, clients, definitions, network, operations, purge, queues, reload, settings, topics, transactions,
+    backup, catalog, clients, definitions, forwards, network, operations, purge, queues, reload, settings, topics,
+    transactions,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -92,6 +93,9 @@ routes! {
         GET "/links" Viewer => clients::list_links;
         GET "/links/{id}" Viewer => clients::get_link;
         DELETE "/links/{id}" Admin => clients::close_link;
+        GET "/forwards" Viewer => forwards::list_forwards;
+        PUT "/forwards/{name}" Admin => forwards::put_forward;
+        DELETE "/forwards/{name}" Admin => forwards::delete_forward;
         GET "/bridges" Viewer => network::list_bridges;
         GET "/bridges/{bridge}" Viewer => network::get_bridge;
         PUT "/bridges/{bridge}" Admin => network::put_bridge;

@@ -1,10 +1,10 @@
 //! Collects the broker's definitions, and writes them as TOML.
 
-use super::{CONCURRENT, Definition, QueueState, ask};
+use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
 use crate::api::{App, refusal};
 use crate::messages::pause;
 use crate::problem::Problem;
-use crate::{network, settings_json};
+use crate::{forwards, network, settings_json};
 use futures_util::future::try_join_all;
 use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
 use packhorse_model::{Address, QueueName, ShardId, SortedMap};
@@ -26,6 +26,7 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
             others.extend(report.durable.then_some(Definition::Subscription(report.definition, state)));
         }
     }
+    others.extend(forwards::all(app).await?.into_iter().map(Definition::Forward));
     let bridges = network::bridge_reports(app, packhorse_broker::NetworkCommand::ClusterBridges)
         .await?
         .into_iter()
@@ -95,6 +96,7 @@ pub(super) fn table(definition: Definition) -> String {
             let fields = own.into_iter().map(|(key, value)| (key.into(), value)).chain(state.fields());
             ("subscription", subscription.name.unwrap_or_default(), fields.collect())
         }
+        Definition::Forward(rule) => ("forward", rule.name.clone(), fields_of(forwards::shape(rule))),
         Definition::Bridge(bridge) => ("bridge", bridge.name.clone(), network::bridge_fields(*bridge)),
     };
     let lines = [("name".into(), name.into())].into_iter().chain(fields).filter(|(_, value)| !value.is_null()).map(

@@ -1,13 +1,17 @@
 //! Compares definitions with those of the broker, and applies the differences.
 
 use super::export::address;
-use super::{CONCURRENT, Definition, QueueState, ask};
+use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
 use crate::api::App;
+use crate::forwards;
 use crate::operations::Progress;
 use crate::problem::Problem;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_api::definitions::{Difference, Imported};
-use packhorse_broker::{Command, MessageCommand, NetworkCommand, Reply, SettingsCommand, TopicCommand, TopicReply};
+use packhorse_broker::{
+    Command, ForwardingRule, MessageCommand, NetworkCommand, Reply, RoutingCommand, SettingsCommand, TopicCommand,
+    TopicReply,
+};
 use packhorse_model::{PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
@@ -19,6 +23,7 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
             fields
         }
         Definition::Topic(_) => Map::new(),
+        Definition::Forward(rule) => fields_of(forwards::shape(rule.clone())),
         Definition::Bridge(bridge) => {
             let mut fields = crate::network::bridge_fields((**bridge).clone());
             // Reports never have the stored password, so one in the document always replaces it.
@@ -44,6 +49,7 @@ pub(super) fn plan(
     wanted: Vec<(usize, Definition)>,
     current: Vec<Definition>,
 ) -> Result<(Vec<Change>, Imported), Problem> {
+    check_rules(&wanted, &current)?;
     let current: SortedMap<_, _> = current.into_iter().map(|definition| (definition.identity(), definition)).collect();
     let (mut changes, mut summary) = (Vec::new(), Imported::default());
     for (line, definition) in wanted {
@@ -64,6 +70,18 @@ pub(super) fn plan(
     Ok((changes, summary))
 }
 
+fn check_rules(wanted: &[(usize, Definition)], current: &[Definition]) -> Result<(), Problem> {
+    let all = current.iter().map(|it| (None, it)).chain(wanted.iter().map(|(line, it)| (Some(line), it)));
+    let rules = all.filter_map(|(line, it)| if let Definition::Forward(rule) = it { Some((line, rule)) } else { None });
+    let (lines, rules): (Vec<_>, Vec<_>) = rules.unzip();
+    match ForwardingRule::check_all(&rules) {
+        Err((index, why)) if let Some(line) = lines[index] => {
+            Err(Problem::conflict("definition-conflict", format!("line {line}: {why}; nothing was imported")))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> {
     match (existing, wanted) {
         (Definition::Subscription(old, _), Definition::Subscription(new, _)) if old != new => {
@@ -76,10 +94,12 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
     }
 }
 
-/// Bridges come last, because they would create queues with default settings and empty those that are to be paused.
+/// Bridges and rules come last, because they would create queues with default settings. A bridge would also empty those
+/// that are to be paused.
 pub(super) async fn apply(app: &App, changes: Vec<Change>, progress: &Progress) -> Result<(), Problem> {
-    let (bridges, others): (Vec<_>, _) =
-        changes.into_iter().partition(|change| matches!(change.definition, Definition::Bridge(_)));
+    let (bridges, others): (Vec<_>, _) = changes
+        .into_iter()
+        .partition(|change| matches!(change.definition, Definition::Bridge(_) | Definition::Forward(_)));
     for changes in [others, bridges] {
         let run = |change: Change| async move {
             if !progress.may_continue() {
@@ -121,6 +141,7 @@ impl Change {
                     _ => Err(Problem::unexpected_reply()),
                 }
             }
+            Definition::Forward(rule) => forwards::ask(app, RoutingCommand::RulePut(rule)).await.map(drop),
             Definition::Bridge(bridge) => ask(app, Command::Network(NetworkCommand::BridgePut(bridge))).await.map(drop),
         }
     }

@@ -6,6 +6,7 @@ use crate::topics::subscription_definition;
 use crate::upload::BOM;
 use crate::values::{find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of};
 use crate::{check_tls_files, has_credentials, parse_bridge};
+use packhorse_api::routing::ForwardArguments;
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_broker::Selector;
 use packhorse_model::{Address, Pattern, SettingKind};
@@ -44,7 +45,7 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
 }
 
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
-    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]] or [[bridge]]";
+    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]] or [[bridge]]";
     let text = str::from_utf8(bytes).map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
     let syntax = toml::Deserializer::parse(text).map_err(|error| (offset(&error), error.message().to_string()))?;
@@ -60,6 +61,7 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
                 "queue" => table.queue(),
                 "topic" => table.topic(),
                 "subscription" => table.subscription(),
+                "forward" => table.forward(),
                 "bridge" => table.bridge(),
                 _ => Err((start, format!("unknown table {kind}; {EXPECTED}"))),
             };
@@ -128,6 +130,15 @@ impl Table {
             own.take("selector", |text| Selector::parse(text).map_err(|error| error.to_string()))?;
         }
         Ok(Definition::Subscription(subscription, self.state()?))
+    }
+
+    fn forward(mut self) -> Result<Definition, Mistake> {
+        let name = self.take("name", |name| Ok(name.to_string()))?;
+        let arguments = ForwardArguments::from_object(self.object()).map_err(|problem| self.locate(problem.detail))?;
+        crate::forwards::definition(name, arguments)
+            .normalized()
+            .map(Definition::Forward)
+            .map_err(|why| self.locate(why))
     }
 
     fn bridge(mut self) -> Result<Definition, Mistake> {
