@@ -55,6 +55,7 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
             out.destination("topic", &name, Table::new());
         }
     }
+    core.all("diverts/divert").into_iter().for_each(|divert| _ = crate::forwarding::divert(divert, out));
 }
 
 fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {

@@ -29,6 +29,7 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     }
     policies(broker, out);
     retention(broker, out);
+    crate::forwarding::composites(broker, out);
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
         for (pattern, policy) in entries(map, "redeliveryPolicyEntries", "redeliveryPolicy") {
             redelivery(policy, &pattern, out);

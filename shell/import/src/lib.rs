@@ -4,6 +4,7 @@
 
 mod artemis;
 mod classic;
+mod forwarding;
 mod output;
 mod reasons;
 mod source;

@@ -133,6 +133,10 @@ impl<'a> Output<'a> {
         self.definitions.entry(kind).or_default().insert(identity.into(), fields);
     }
 
+    pub(crate) fn defines(&self, kind: &'static str, identity: &str) -> bool {
+        self.definitions.get(kind).is_some_and(|all| all.contains_key(identity))
+    }
+
     pub(crate) fn finish(self) -> (String, String) {
         let sections = self.sections.iter().map(|(name, table)| format!("[{name}]\n{table}"));
         let rules = self

@@ -12,8 +12,8 @@ const REASONS: &[(&str, &str)] = &[
         "create users and rights with `packhorse user add` and `packhorse permission grant`",
     ),
     (
-        "divert composite virtual mirrored",
-        "there are no forwarding rules, and virtual topics have only their default names",
+        "virtual mirrored",
+        "virtual topics have only their default names; for other copies, use `packhorse forward create`",
     ),
     ("hapolicy jdbc locker database", "for high availability, set store.url to a PostgreSQL database"),
     (

@@ -23,10 +23,10 @@ fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
     let expected = toml! {
         openwire = { listen = ["[::1]:7"] }
         queues = { dead_letter = "ActiveMQ.DLQ", expiry = "ActiveMQ.DLQ", delivery_limit = 0 }
-        address = [{ "match" = "#", exclusive = true }, { "match" = "a.#", exclusive = false }]
+        address = [{ "match" = "#", exclusive = true, prioritized = false }, { "match" = "a.#", exclusive = false }]
     };
     assert_eq!(translation.configuration.parse::<Table>().unwrap(), expected);
-    let broker = [(1, "<broker> brokerName"), (1, "<broker> default prioritizedMessages=false")];
+    let broker = [(1, "<broker> brokerName")];
     let rest = [
         (2, "<policyEntry> memoryLimit"),
         (3, "<policyEntry>"),
@@ -47,7 +47,7 @@ fn a_size_limits_an_artemis_queue_only_without_paging() {
     let expected = toml! { address = [{ "match" = "#", max_bytes = "none" }, { "match" = "a", max_bytes = 10240, full = "reject" }] };
     assert_eq!(
         (translation.configuration.parse::<Table>().unwrap(), omitted(&translation)),
-        (expected, vec![(4, "<diverts>")])
+        (expected, vec![(4, "<divert>")])
     );
 }
 
@@ -82,4 +82,19 @@ fn entities_and_other_documents_are_refused() {
     );
     assert!(run("<beans><broker/><broker/></beans>").unwrap_err().contains("got 2"));
     assert!(run("").unwrap_err().contains("not valid XML"));
+}
+
+#[test]
+fn diverts_and_composites_become_forwarding_rules() {
+    let divert = r#"<core><diverts><divert name="d"><address>a</address><forwarding-address>b</forwarding-address>
+        <filter string="x = 1"/><exclusive>true</exclusive></divert></diverts></core>"#;
+    let composite = r#"<broker><destinationInterceptors><virtualDestinationInterceptor><virtualDestinations>
+        <compositeQueue name="a"><forwardTo><filteredDestination selector="x = 1" queue="b"/></forwardTo></compositeQueue>
+        </virtualDestinations></virtualDestinationInterceptor></destinationInterceptors></broker>"#;
+    for file in [divert, composite] {
+        let definitions = run(file).unwrap().definitions.parse::<Table>().unwrap();
+        let mut rule = definitions["forward"][0].as_table().unwrap().clone();
+        rule.remove("name");
+        assert_eq!(rule, toml! { from = "queue://a" to = ["queue://b"] selector = "x = 1" redirect = true });
+    }
 }
