@@ -23,8 +23,8 @@ mod transactions;
 
 pub(crate) use admission::{Credentials, Introduction};
 pub(crate) use channel::{
-    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Reply, SubscriberTarget,
-    Temporaries, Terms,
+    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Member, Reply, Sources,
+    SubscriberTarget, Temporaries, Terms,
 };
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};

@@ -35,7 +35,7 @@ pub(crate) struct ProducerSpec {
     pub(crate) bridges: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ConsumerSpec {
     pub(crate) subscription: Subscription,
     pub(crate) options: ConsumerOptions,

@@ -5,7 +5,7 @@ use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, SubscriptionKey,
 use packhorse_model::{Address, Pattern, QueueName};
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct TopicSpec {
     pub(crate) key: Option<SubscriptionKey>,
     pub(crate) shared: bool,

@@ -3,11 +3,13 @@
 //! Such a client need not wait for any answer, so its commands run strictly in order: one that depends on the broker
 //! holds back those behind it. Only durability and full queues, which delay a receipt, never do that.
 
+mod groups;
 mod links;
 mod receipts;
 mod subscriptions;
 mod unacked;
 
+pub(crate) use groups::{Member, Sources};
 pub(crate) use links::Temporaries;
 pub(crate) use receipts::Reply;
 pub(crate) use subscriptions::{AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms};
@@ -17,7 +19,8 @@ use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
-    Asker, Broker, ConsumerSpec, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest, TxnResponse,
+    Asker, Broker, ConsumerSpec, DirectoryEvent, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest,
+    TxnResponse,
 };
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle};
 use bytes::Bytes;
@@ -42,7 +45,7 @@ pub(crate) enum Command<'a> {
     /// The channel sets the message's `confirm` and `pacing`.
     Publish(Message<'a>),
     Subscribe {
-        address: &'a str,
+        sources: Sources,
         spec: ConsumerSpec,
         terms: Box<Terms>,
     },
@@ -90,6 +93,8 @@ pub(crate) struct ChannelState {
 #[derive(Debug, PartialEq, Eq)]
 enum Wait {
     Open(LinkRef),
+    /// The links of a subscription to several destinations.
+    Group(u32),
     /// The removal of a durable subscription.
     Removal(LinkRef),
     /// The message has not reached its queue: that is being created, or the message's file is being synced.
@@ -111,6 +116,7 @@ pub(crate) struct Channel<E> {
     pub(crate) temporaries: Temporaries,
     pub(crate) producers: Producers,
     subscriptions: Subscriptions,
+    groups: groups::Groups,
     receipts: Receipts,
     /// The open transactions, by the client's names.
     transactions: SortedMap<Box<str>, TxnHandle>,
@@ -140,6 +146,7 @@ impl<E: Encoder> Channel<E> {
             temporaries: Temporaries::default(),
             producers: Producers::default(),
             subscriptions: Subscriptions::default(),
+            groups: Default::default(),
             receipts: Receipts::default(),
             transactions: SortedMap::new(),
             command: 1,
@@ -193,14 +200,19 @@ impl<E: Encoder> Channel<E> {
             }
             Command::Upload(bytes) => self.session.upload(broker, self.producers.relay(), Upload::Append(bytes))?,
             Command::Publish(message) => self.publish(broker, message)?,
-            Command::Subscribe { address, spec, terms } => {
+            Command::Subscribe { sources, spec, terms }
+                if sources.members.len() > 1 || !sources.patterns.is_empty() =>
+            {
+                self.open_group(broker, sources, spec, *terms, receipt.map_or(0, |_| self.command))?
+            }
+            Command::Subscribe { sources, spec, terms } => {
                 let link = self.next_link()?;
                 self.subscriptions.expect(terms, receipt.map_or(0, |_| self.command));
-                self.open(broker, link, Some(address), LinkSpec::Consumer(spec))?;
+                self.open(broker, link, Some(&sources.members[0].address), LinkSpec::Consumer(spec))?;
             }
             Command::Unsubscribe { subscriber, durable } => {
                 if let Some(subscriber) = subscriber {
-                    self.close_subscriber(broker, subscriber, CloseReason::Clean);
+                    self.close_subscription(broker, subscriber, CloseReason::Clean);
                 }
                 if let Some(key) = durable {
                     let (link, operation) = (self.next_link()?, Operation::RemoveSubscription(key));
@@ -249,12 +261,28 @@ impl<E: Encoder> Channel<E> {
         spec: LinkSpec,
     ) -> Result<(), Error> {
         self.wait = Some(Wait::Open(link));
-        let (limit, peer) = (broker.config().max_links, &self.session.peer);
-        if self.count_links() + self.producers.owners.len() >= limit as usize {
+        self.begin_open(broker, link, address, spec)
+    }
+
+    fn check_link_limit(&self, broker: &Broker<'_>) -> Result<(), Error> {
+        let limit = broker.config().max_links;
+        if self.count_links() + self.groups.len() + self.producers.owners.len() >= limit as usize {
             let text =
                 format!("a connection may have {limit} subscriptions and temporary destinations (limits.max_links)");
             return Err(Error::new(ErrorKind::Limit, text));
         }
+        Ok(())
+    }
+
+    fn begin_open(
+        &self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        address: Option<&str>,
+        spec: LinkSpec,
+    ) -> Result<(), Error> {
+        self.check_link_limit(broker)?;
+        let peer = &self.session.peer;
         let name = format!("{}:{}", E::PROTOCOL.to_lowercase(), link.id());
         broker.open_link(link, &peer.user, peer.link_to(address, name), spec)
     }
@@ -296,8 +324,10 @@ impl<E: Encoder> Channel<E> {
     }
 
     fn cancel_wait(&mut self, broker: &mut Broker<'_>) {
-        if let Some(Wait::Open(link)) = self.wait.take() {
-            broker.cancel_open(link);
+        match self.wait.take() {
+            Some(Wait::Open(link)) => broker.cancel_open(link),
+            Some(Wait::Group(number)) => self.close_subscription(broker, number, CloseReason::Clean),
+            _ => {}
         }
     }
 
@@ -331,9 +361,9 @@ impl<E: Encoder> Channel<E> {
                 self.wait = None;
                 self.producers.add(producer, &mut self.temporaries);
             }
-            Event::ConsumerOpened(consumer) => {
-                self.wait = None;
-                self.add_subscriber(broker, consumer.into());
+            Event::ConsumerOpened(consumer) => self.add_subscriber(broker, consumer.into()),
+            Event::Directory(DirectoryEvent::Ordinary { name, is_topic: false, exists: true }) => {
+                self.extend_groups(broker, &name)
             }
             _ => {}
         }
@@ -372,8 +402,25 @@ impl<E: Encoder> Channel<E> {
                     return check(resumed.result);
                 }
             }
+            Answer::Ended(error)
+                if let Some(Wait::Group(number)) = self.wait
+                    && !self.subscriptions.is_streaming()
+                    && self.groups.get(number).is_some_and(|group| group.links.contains(&link.generation)) =>
+            {
+                return Err(error);
+            }
+            Answer::Ended(error) if self.drop_member(broker, link.generation) => {
+                if error.kind != ErrorKind::Deleted {
+                    self.refuse(broker, None, &error);
+                }
+            }
             // The protocol cannot tell the client that one subscription has ended.
-            Answer::Ended(error) if let Some(terms) = self.subscriptions.terms(link.generation) => {
+            Answer::Ended(error)
+                if let Some(terms) = self
+                    .subscriptions
+                    .terms(link.generation)
+                    .or(self.groups.of_link(link.generation).map(|group| &group.terms)) =>
+            {
                 self.fail_channel(broker, CloseReason::Stolen, &format!("{}: {}", terms.destination, error.text));
             }
             _ => {}

@@ -6,7 +6,7 @@ use crate::content::stream::Target;
 use crate::links::Broker;
 use crate::mail::{Deliver, stable_hash};
 use crate::session::{AckMode, Encoder, Heading, Output, Piece, Reply, Stored, Terms};
-use packhorse_model::EntryKey;
+use packhorse_model::{EntryKey, QueueName};
 use packhorse_stomp::{AckToken, Command, ServerEncoder, Version};
 
 impl Encoder for ServerEncoder {
@@ -62,6 +62,10 @@ impl Encoder for ServerEncoder {
         }
         let hash = if terms.ack == AckMode::Auto { 0 } else { stable_hash(message_id.as_bytes()) };
         (hash, message.body.len() as u64 + message.unread)
+    }
+
+    fn queue_destination(queue: &QueueName) -> Box<str> {
+        format!("/queue/{queue}").into()
     }
 
     fn end_of_browse(&self, output: &mut Output, terms: &Terms) {

@@ -139,11 +139,11 @@ impl Connection {
 
     /// Returns false if the frame must run again.
     fn run(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
-        let (mut address, transaction) = (String::new(), || self.frame.required("transaction"));
+        let transaction = || self.frame.required("transaction");
         let command = match self.frame.command() {
             Command::Connect => return self.connect(broker).map(|()| true),
             Command::Send => return self.finish_send(broker),
-            Command::Subscribe => self.subscribe(broker, &mut address)?,
+            Command::Subscribe => self.subscribe(broker)?,
             Command::Unsubscribe => self.unsubscribe()?,
             Command::Ack | Command::Nack => self.acknowledge()?,
             Command::Begin => session::Command::Begin(transaction()?),

@@ -1,13 +1,13 @@
 //! `SUBSCRIBE`, `UNSUBSCRIBE`, `ACK` and `NACK`.
 
-use super::destinations::destination;
+use super::destinations::{destination, members};
 use super::{Connection, invalid};
 use crate::content::stomp::{TRANSFORMATION, Target};
 use crate::error::{Error, ErrorKind};
 use crate::links::{AddressOptions, Broker, ConsumerSpec, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
-use crate::session::{AckId, AckMode, AckTarget, Command, Found, SubscriberTarget, Terms, clip};
-use packhorse_model::{Outcome, split_options};
+use crate::session::{AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip};
+use packhorse_model::{Outcome, Pattern, QueueName, split_options};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use packhorse_stomp::{AckToken, Frame, HeaderError, Version, guess_unescaped};
@@ -17,6 +17,12 @@ const MAX_PREFETCH: u32 = 1 << 16;
 
 fn is_set(frame: &Frame, header: &str) -> bool {
     frame.flag(header).unwrap_or(false)
+}
+
+/// The wildcards in the queue of a virtual topic are part of its name.
+fn has_wildcards(target: Target<'_>) -> bool {
+    target.name.split('.').any(|segment| matches!(segment, "*" | ">" | "#"))
+        && (target.is_topic || !target.name.contains(".VirtualTopic."))
 }
 
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
@@ -44,11 +50,6 @@ impl Connection {
         if self.channel.find_subscriber(SubscriberTarget::Name(id)).is_some() {
             return Err(invalid(format!("there already is a subscription \"{}\"", clip(id))));
         }
-        let has_wildcards = target.name.split('.').any(|segment| matches!(segment, "*" | ">" | "#"));
-        if has_wildcards && !target.is_topic && !target.name.contains(".VirtualTopic.") {
-            let text = format!("STOMP supports wildcards only for topics, got \"{target}\"");
-            return Err(Error::new(ErrorKind::NotImplemented, text));
-        }
         let ack = match frame.get("ack").map_or("auto", str::trim) {
             "auto" => AckMode::Auto,
             "client" => AckMode::Cumulative,
@@ -69,7 +70,7 @@ impl Connection {
         Ok(Terms {
             name: id.into(),
             destination: destination.trim_end().strip_suffix(options).unwrap_or(destination).into(),
-            has_wildcards: has_wildcards && target.is_topic,
+            has_wildcards: has_wildcards(target) && target.is_topic,
             transformation: frame.identifier(TRANSFORMATION)?.map(Box::from),
             ack,
             browses,
@@ -78,15 +79,37 @@ impl Connection {
         })
     }
 
-    pub(super) fn subscribe<'a>(&self, broker: &Broker<'_>, address: &'a mut String) -> Result<Command<'a>, Error> {
-        let target = destination(
-            broker,
-            &self.channel.temporaries,
-            &self.frame,
-            self.frame.required("destination")?.trim(),
-            address,
-        )?;
-        let (terms, key) = (self.read_terms(target, broker.options_in(address))?, self.durable_key()?);
+    /// Also returns the last destination.
+    fn read_sources(&self, broker: &Broker<'_>) -> Result<(Sources, Target<'_>), Error> {
+        let mut sources = Sources { members: Vec::new(), patterns: Vec::new(), options: String::new() };
+        let mut target = Target::parse("", false);
+        for text in members(&self.frame)? {
+            let mut address = String::new();
+            target = destination(broker, &self.channel.temporaries, &self.frame, text, &mut address)?;
+            sources.options = broker.options_in(&address).into();
+            let destination = if text.starts_with("/temp-") { text.into() } else { target.to_string().into() };
+            if has_wildcards(target) && !target.is_topic {
+                sources.patterns.push(Pattern::of_topic(&QueueName::new(target.name)?));
+            } else if sources.members.iter().all(|member| member.destination != destination) {
+                sources.members.push(Member { address, destination, has_wildcards: has_wildcards(target) });
+            }
+        }
+        // Options at the end of a list apply to all of it.
+        let plain = sources.members.iter_mut().filter(|member| broker.options_in(&member.address).is_empty());
+        plain.for_each(|member| member.address.push_str(&sources.options));
+        Ok((sources, target))
+    }
+
+    pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
+        let (sources, target) = self.read_sources(broker)?;
+        let (terms, key) = (self.read_terms(target, &sources.options)?, self.durable_key()?);
+        if (key.is_some() || terms.browses) && (sources.members.len() > 1 || !sources.patterns.is_empty()) {
+            let text = format!(
+                "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
+                terms.destination
+            );
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
         if key.is_some() && !target.is_topic {
             return Err(invalid(format!("only a topic can have a durable subscription, got \"{target}\"")));
         }
@@ -103,7 +126,7 @@ impl Connection {
             }),
             default_outcome: Outcome::Acknowledge,
         };
-        Ok(Command::Subscribe { address, spec, terms: Box::new(terms) })
+        Ok(Command::Subscribe { sources, spec, terms: Box::new(terms) })
     }
 
     /// With the name of a durable subscription, this also removes that.

@@ -13,7 +13,7 @@ use crate::links::{Broker, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
 use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip};
 use bytes::Bytes;
-use packhorse_model::{Outcome, SortedMap};
+use packhorse_model::{Outcome, QueueName, SortedMap};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -28,6 +28,7 @@ pub(crate) enum AckMode {
 }
 
 /// What a client asks of a subscription.
+#[derive(Clone)]
 pub(crate) struct Terms {
     pub(crate) name: Arc<str>,
     /// As the client wrote it, without options.
@@ -83,6 +84,9 @@ pub(crate) trait Encoder {
     fn message(&self, broker: &Broker<'_>, output: &mut Output, heading: Heading<'_>, stored: Stored<'_>)
     -> (u64, u64);
 
+    /// Returns how a client names a queue.
+    fn queue_destination(queue: &QueueName) -> Box<str>;
+
     fn end_of_browse(&self, output: &mut Output, terms: &Terms);
 
     fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool);
@@ -125,7 +129,8 @@ struct Subscriber {
 pub(super) struct Subscriptions {
     /// By the generation of their links.
     subscribers: SortedMap<u32, Subscriber>,
-    by_name: SortedMap<Arc<str>, u32>,
+    /// The subscriber or the group of each subscription.
+    pub(super) by_name: SortedMap<Arc<str>, u32>,
     /// The terms and the receipt of the latest subscription to begin opening.
     opening: Option<(Box<Terms>, u64)>,
     /// Subscribers that wait for their turn to write, oldest first.
@@ -142,6 +147,10 @@ impl Subscriptions {
 
     pub(super) fn is_streaming(&self) -> bool {
         self.streaming.is_some()
+    }
+
+    pub(super) fn is_streamed(&self, subscriber: u32) -> bool {
+        self.streaming == Some(subscriber)
     }
 
     pub(super) fn is_being_sent(&self, id: AckId) -> bool {
@@ -190,12 +199,17 @@ impl<E: Encoder> Channel<E> {
     }
 
     pub(crate) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
-        let Subscriptions { subscribers, by_name, .. } = &self.subscriptions;
+        let Subscriptions { by_name, .. } = &self.subscriptions;
         match by {
             SubscriberTarget::Name(name) => by_name.get(name).copied(),
             SubscriberTarget::Destination(texts) => {
-                let is_named = |subscriber: &Subscriber| texts.contains(&&*subscriber.prefetch.terms.destination);
-                subscribers.iter().find(|(_, subscriber)| is_named(subscriber)).map(|(generation, _)| *generation)
+                let terms =
+                    |number| self.subscriptions.terms(number).or(self.groups.get(number).map(|group| &group.terms));
+                by_name
+                    .values()
+                    .copied()
+                    .filter(|it| terms(*it).is_some_and(|it| texts.contains(&&*it.destination)))
+                    .min()
             }
         }
     }
@@ -209,7 +223,11 @@ impl<E: Encoder> Channel<E> {
                 let named = subscription.map(|name| by_name.get(name).copied().unwrap_or(0));
                 let terms = named.and_then(|named| self.subscriptions.terms(named));
                 let is_exact = terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
-                (unacked.find(id, named), !is_exact && unacked.last_number() > 0)
+                let found = match named.and_then(|number| self.groups.get(number)) {
+                    Some(group) => unacked.find_all(id, None).find(|found| group.links.contains(&found.subscriber)),
+                    None => unacked.find_all(id, named).next(),
+                };
+                (found, !is_exact && unacked.last_number() > 0)
             }
         };
         found.map_or(if could_be_late { Found::PossiblyLate } else { Found::Unknown }, Found::Unacknowledged)
@@ -217,8 +235,13 @@ impl<E: Encoder> Channel<E> {
 
     pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
         let generation = pump.consumer.state().link.generation;
-        let (terms, receipt) = self.subscriptions.opening.take().expect("a subscription is opening");
-        self.subscriptions.by_name.insert(terms.name.clone(), generation);
+        let (terms, receipt) = self.groups.on_opened(generation).unwrap_or_else(|| {
+            let opening = self.subscriptions.opening.take().expect("a subscription is opening");
+            self.subscriptions.by_name.insert(opening.0.name.clone(), generation);
+            self.wait = None;
+            opening
+        });
+        self.wait.take_if(|wait| matches!(wait, Wait::Group(_)) && !self.groups.is_opening());
         let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
         self.subscriptions.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
         self.serve(broker, generation, None);
@@ -239,6 +262,7 @@ impl<E: Encoder> Channel<E> {
             streaming,
             generation,
             prefetch,
+            is_member: self.groups.of_link(generation).is_some(),
             may_write: !self.session.peer.is_lost && self.receipts.is_durable(*receipt),
         };
         pump.pump(broker, &mut self.session.txns, answer, &mut writer);
@@ -268,6 +292,19 @@ impl<E: Encoder> Channel<E> {
         failure: Option<Outcome>,
         txn: Option<TxnHandle>,
     ) {
+        match self.groups.of_link(last.subscriber).filter(|group| group.terms.ack == AckMode::Cumulative) {
+            Some(group) => {
+                for subscriber in
+                    Vec::from_iter(self.subscriptions.unacked.subscribers().filter(|it| group.links.contains(it)))
+                {
+                    self.settle_with(broker, AckId { subscriber, ..last }, &failure, txn);
+                }
+            }
+            None => self.settle_with(broker, last, &failure, txn),
+        }
+    }
+
+    fn settle_with(&mut self, broker: &mut Broker<'_>, last: AckId, failure: &Option<Outcome>, txn: Option<TxnHandle>) {
         let Subscriber { pump, prefetch, .. } = self.subscriptions.subscribers.get_mut(&last.subscriber).expect(OPEN);
         let first = if prefetch.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
         while let Some((id, sent)) = self.subscriptions.unacked.pop(first..=last) {
@@ -313,7 +350,9 @@ impl<E: Encoder> Channel<E> {
         }
         let Subscriptions { subscribers, by_name, unacked, turns, .. } = &mut self.subscriptions;
         let Subscriber { pump, prefetch, awaits_turn, .. } = subscribers.remove(&generation).expect(OPEN);
-        by_name.remove(&prefetch.terms.name);
+        if by_name.get(&prefetch.terms.name) == Some(&generation) {
+            by_name.remove(&prefetch.terms.name);
+        }
         while unacked.pop(all_of(Some(generation))).is_some() {}
         if awaits_turn && let Some(index) = turns.iter().position(|other| *other == generation) {
             turns.remove(index);
@@ -330,8 +369,8 @@ impl<E: Encoder> Channel<E> {
     }
 
     pub(super) fn close_subscribers(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
-        while let Some(&generation) = self.subscriptions.subscribers.keys().next() {
-            self.close_subscriber(broker, generation, reason);
+        while let Some((_, &number)) = self.subscriptions.by_name.first_key_value() {
+            self.close_subscription(broker, number, reason);
         }
     }
 }
@@ -346,12 +385,16 @@ struct Writer<'a, E> {
     generation: u32,
     prefetch: &'a mut Prefetch,
     may_write: bool,
+    /// Other subscribers have the same name.
+    is_member: bool,
 }
 
 impl<E: Encoder> Writer<'_, E> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
         let id = self.unacked.next_id(self.generation);
-        let is_outstanding = &|message_id: &str| self.unacked.find(message_id, Some(id.subscriber)).is_some();
+        let is_outstanding = &|message_id: &str| {
+            self.unacked.find_all(message_id, (!self.is_member).then_some(id.subscriber)).next().is_some()
+        };
         let heading =
             Heading { id, terms: &self.prefetch.terms, delivery, temporaries: self.temporaries, is_outstanding };
         let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);

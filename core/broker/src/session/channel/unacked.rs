@@ -53,10 +53,16 @@ impl Unacked {
         self.sent.insert(id, sent);
     }
 
-    /// Returns the oldest delivery of a message, to one subscriber or to any.
-    pub(super) fn find(&self, message_id: &str, subscriber: Option<u32>) -> Option<AckId> {
+    /// Returns the deliveries of a message, to one subscriber or to any.
+    pub(super) fn find_all(&self, message_id: &str, subscriber: Option<u32>) -> impl Iterator<Item = AckId> {
         let (message, (first, last)) = (stable_hash(message_id.as_bytes()), all_of(subscriber).into_inner());
-        self.by_message.range((message, first)..=(message, last)).next().map(|(_, id)| *id)
+        self.by_message.range((message, first)..=(message, last)).map(|(_, id)| *id)
+    }
+
+    /// Returns the subscribers that have unacknowledged deliveries.
+    pub(super) fn subscribers(&self) -> impl Iterator<Item = u32> {
+        let from = |subscriber| self.sent.range(AckId { subscriber, number: 0 }..).next().map(|(id, _)| id.subscriber);
+        std::iter::successors(from(0), move |previous| from(previous.checked_add(1)?))
     }
 
     pub(super) fn pop(&mut self, range: RangeInclusive<AckId>) -> Option<(AckId, Sent)> {
