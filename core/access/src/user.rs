@@ -85,6 +85,10 @@ impl User {
 
     /// Returns the user's rights on an address.
     pub fn rights(&self, address: &str) -> Rights {
+        // Whoever can write a schedule can send anywhere.
+        if self.role == Role::User && address == packhorse_model::SCHEDULER_QUEUE {
+            return Rights::default();
+        }
         let (everywhere, permissions) = self.sources();
         let matching = permissions.into_iter().flatten().filter(|(pattern, _)| pattern.covers(address));
         matching.fold(everywhere, |sum, (_, rights)| sum.with(*rights))

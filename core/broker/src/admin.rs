@@ -21,7 +21,9 @@ use crate::command::{
 use crate::context::Context;
 use crate::definitions;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
+use crate::mail::{
+    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, ReportAs,
+};
 use crate::queues::QueueSet;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
@@ -29,7 +31,7 @@ use branches::Question;
 use declare::AwaitingQueue;
 use forced::Forced;
 use messages::Insertion;
-use packhorse_model::{QueueId, ShardId, SortedMap};
+use packhorse_model::{Address, QueueId, ShardId, SortedMap};
 use packhorse_txn::Act;
 use scan::Reading;
 
@@ -48,6 +50,8 @@ pub(crate) struct Admin {
     questions: SortedMap<u32, Question>,
     last_question: u32,
     stopping: bool,
+    /// The running step is the agent's, which also reads and removes the delayed messages of topics.
+    serves_agent: bool,
     pub(crate) management: management::Management,
 }
 
@@ -105,6 +109,7 @@ type Step = Result<Option<Reply>, Refusal>;
 
 impl Executor<'_> {
     pub(crate) fn on_mail(&mut self, mail: AdminMail) {
+        self.admin.serves_agent = matches!(&mail, AdminMail::Step(id, _) if AGENT_COMMANDS.contains(id));
         let (id, step) = match mail {
             AdminMail::Step(id, step) => (id, self.advance(id, step)),
             AdminMail::Decided { question, code } => match self.admin.questions.remove(&question) {
@@ -236,6 +241,10 @@ impl Executor<'_> {
 
     /// Looks up a queue by name or address.
     fn find(&self, text: &str) -> Result<QueueId, Refusal> {
+        if self.admin.serves_agent {
+            let queue = Address::parse(text).ok().and_then(|it| self.topology.directory().by_address(&it));
+            return queue.map(|queue| queue.id).ok_or_else(|| not_found(text));
+        }
         let name = self.topology.queue_name(text).map_err(|_| not_found(text))?;
         self.topology.directory().by_name(name.as_str()).map(|queue| queue.id).ok_or_else(|| not_found(name.as_str()))
     }

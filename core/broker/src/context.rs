@@ -1,5 +1,6 @@
 //! The services that every call down the module order borrows.
 
+mod advisories;
 mod cluster;
 mod homes;
 mod notices;
@@ -41,6 +42,7 @@ pub(crate) struct Context {
     /// Spans that await export. `None` without tracing.
     pub(crate) spans: Option<Spans>,
     pub(crate) notices: Notices,
+    pub(crate) advisories: crate::mail::Interest,
     pub(crate) storage: Storage,
     pub(crate) outbox: Outbox,
 }

@@ -5,6 +5,7 @@
 
 mod access;
 mod ack_modes;
+mod agent;
 mod browsing;
 mod client_ids;
 mod cluster_xa;
@@ -22,6 +23,7 @@ mod other_nodes;
 mod own_txns;
 mod pacing;
 mod peer;
+mod presence;
 mod producer;
 mod relay;
 mod reports;
@@ -34,7 +36,8 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use crate::mail::XaMode;
-pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
+pub(crate) use crate::topology::{ServiceName, check_not_service, virtual_topic_of};
+pub(crate) use agent::Agent;
 pub(crate) use browsing::{Browsing, CURSORS, Holder};
 pub(crate) use cluster_xa::{CALLING_NODES, ClusterXa};
 pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
@@ -57,8 +60,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::io::{Effect, Level};
 use crate::mail::{
-    Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request,
-    TransactionsMail, TxnAnswer,
+    Advice, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent, ProducerSignal, QueuesMail,
+    REGISTRY, Request, TransactionsMail, TxnAnswer,
 };
 use crate::options::NetworkOptions;
 use crate::queues::QueueSet;
@@ -70,7 +73,7 @@ use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
-use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, SCHEDULER_QUEUE, ShardId, SortedMap, SortedSet};
 use temporary::Temporaries;
 
 /// Something that the broker tells a front end.
@@ -94,6 +97,7 @@ pub(crate) enum Event {
     ClientId(ClientIdEvent),
     Peer(PeerEvent),
     Directory(DirectoryEvent),
+    Advice(Box<Advice>),
 }
 
 /// What a shard knows about links beyond the values that front ends store.
@@ -106,6 +110,7 @@ pub(crate) struct Links {
     /// Producers whose credit is withheld because of the store.
     starved: SortedSet<LinkRef>,
     pauses: Pauses,
+    presence: presence::Presence,
     own_txns: own_txns::OwnTxns,
     tallies: tallies::Tallies,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
@@ -168,7 +173,7 @@ impl Links {
             ("starved producers", self.starved.len()),
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
-            ("directory watches", self.directory.len()),
+            ("directory watches", self.directory.len() + self.presence.len()),
             ("forwarded messages", self.own_txns.len() + self.tallies.len()),
             ("large frames", self.whole_reads.len()),
             ("XA requests across nodes", self.searches.len()),
@@ -324,6 +329,8 @@ impl<'a> Broker<'a> {
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
+            LinksMail::Served(link, error) => self.resume_backlog(link, ProducerSignal::Committed(error), deliver),
+            LinksMail::Advice(connection, advice) => deliver(self, connection, Event::Advice(advice)),
             LinksMail::ClientIds(client_id, mail) => self.links.client_ids.on_mail(self.cx, client_id, mail),
             LinksMail::NodeStopped(node) => self.links.client_ids.on_node_stopped(node),
             LinksMail::Xa(mail) => ClusterXa::of(self).on_mail(*mail),
@@ -337,7 +344,12 @@ impl<'a> Broker<'a> {
             }
             LinksMail::ImplicitXa { user, input, replays } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
-            LinksMail::QueueCreated(queue) => self.announce(self.on_queue_created(queue), deliver),
+            LinksMail::QueueCreated(queue) => {
+                if self.topology.directory().by_id(queue).is_some_and(|it| it.name.as_str() == SCHEDULER_QUEUE) {
+                    self.cx.outbox.post(AgentMail::Start.into());
+                }
+                self.announce(self.on_queue_created(queue), deliver)
+            }
             LinksMail::TemporaryCreated(queue, alias) => {
                 let event = self.on_temporary_created(queue, alias);
                 self.announce(event, deliver);

@@ -2,6 +2,7 @@
 //!
 //! The same message serves as mail to another shard and as an event for a higher module of the same shard.
 
+mod agent;
 mod client_id;
 mod closure;
 mod cluster;
@@ -13,6 +14,10 @@ mod targets;
 mod topics;
 mod xa;
 
+pub(crate) use agent::{
+    AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest, Inventory, Query, Row,
+    ServiceRequest, Watcher,
+};
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use closure::Closure;
 pub(crate) use cluster::{
@@ -80,6 +85,7 @@ impl Due {
 /// A message, by the owner that handles it.
 #[derive(Debug)]
 pub(crate) enum Body {
+    Agent(Box<AgentMail>),
     /// From the shell: the users have changed.
     Access(Arc<Access>),
     /// To every shard: the node closes to clients, or opens again.
@@ -209,6 +215,9 @@ pub(crate) enum TransactionsMail {
 
 #[derive(Debug)]
 pub(crate) enum LinksMail {
+    /// The agent has handled a producer's request, unless there is an error.
+    Served(LinkRef, Option<Box<Error>>),
+    Advice(ConnectionId, Box<Advice>),
     Answer {
         to: LinkRef,
         answer: Answer,

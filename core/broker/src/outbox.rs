@@ -4,7 +4,7 @@
 
 use crate::command::Reply;
 use crate::io::{Effect, Level, Mail};
-use crate::mail::{Answer, Body, HomeInput, LinkRef, LinksMail, TxnAnswer};
+use crate::mail::{AGENT_COMMANDS, AgentMail, Answer, Body, HomeInput, LinkRef, LinksMail, REGISTRY, TxnAnswer};
 use packhorse_model::{ConnectionId, QueueId, ShardId};
 use std::collections::VecDeque;
 
@@ -63,6 +63,9 @@ impl Outbox {
 
     /// Answers an operator's command.
     pub(crate) fn reply(&mut self, id: u64, reply: Reply) {
+        if AGENT_COMMANDS.contains(&id) {
+            return self.send(REGISTRY, AgentMail::CommandReply(id, reply).into());
+        }
         self.effect(Effect::AdminReply { id, reply: Box::new(reply) });
     }
 

@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
 use crate::lanes::Host;
-use crate::mail::{Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY};
+use crate::mail::{AgentMail, Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY};
 use crate::options::Options;
 use connections::Connections;
 use owners::Owners;
@@ -174,6 +174,7 @@ impl<S: Store> Shard<S> {
                     owners.peers.stop();
                     owners.queues.excuse_rollbacks();
                     connections.store_outbox.stop();
+                    connections.agent.stop(&mut owners.broker());
                     owners.admin.stop(&mut owners.cx, &mut owners.queues);
                 }
                 connections.for_each(|_, frontend| frontend.close(&mut owners.broker(), Closing::Shutdown));
@@ -340,6 +341,7 @@ impl<S: Store> Shard<S> {
         [
             &self.connections.table_sizes()[..],
             &self.connections.store_outbox.table_sizes(),
+            &self.connections.agent.table_sizes(),
             &names.table_sizes(),
             &admin.table_sizes(),
             &links.table_sizes(),
@@ -419,6 +421,7 @@ impl Recovery {
             queues.subscriptions(cx, topology).restore_subscriptions();
             lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
             owners.deliver_events(connections);
+            connections.agent.on_mail(&mut owners.broker(), AgentMail::Start);
             owners.peers.update_join(&mut owners.cx);
             owners.deliver_events(connections);
         }

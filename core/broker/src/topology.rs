@@ -14,7 +14,7 @@ mod subscriptions;
 mod transient;
 
 pub(crate) use forwarding::Rule;
-pub(crate) use names::{check_new_name, check_not_service};
+pub(crate) use names::{ServiceName, check_new_name, check_not_service};
 pub(crate) use records::{Record, is_uniform};
 pub(crate) use routing::{Route, check_publishable, virtual_topic_of};
 
@@ -234,7 +234,7 @@ impl Topology {
         id
     }
 
-    fn check_creation(
+    pub(crate) fn check_creation(
         &self,
         cx: &Context,
         user: Option<&Arc<str>>,

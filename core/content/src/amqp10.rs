@@ -11,7 +11,7 @@ pub use fields::FIELDS_BYTES;
 pub(crate) use fields::{added_annotation, field, jms_correlation_id, jms_message_id, typed_id, uuid};
 pub use stamp::Stamp;
 pub use times::read_times;
-pub(crate) use times::{DELIVERY_TIME, expire_at, has_stale_expiry};
+pub(crate) use times::{DELIVERY_TIME, delivery_time, expire_at, has_stale_expiry};
 
 use super::stomp::Target;
 use crate::{Error, ErrorKind};

@@ -4,13 +4,14 @@
 
 pub mod amqp10;
 pub mod artemis;
+pub mod classic;
 mod delivery;
 mod derived;
 mod error;
 mod fields;
 pub mod openwire;
 mod operator;
-mod schedule;
+pub mod schedule;
 pub mod stomp;
 pub mod stream;
 mod trace;

@@ -15,7 +15,7 @@ pub(crate) use from_amqp10::{binary_kind, map_key, put_body_value, stated_kind};
 pub use outgoing::{Scratch, Source, outgoing};
 pub(crate) use to_amqp10::{NULL_OBJECT, blob_error, fields_to_amqp10, to_amqp10};
 pub use values::Strings;
-pub(crate) use values::{Scalar, body_scalar, property, property_text, put_amqp10};
+pub(crate) use values::{Scalar, body_scalar, display, property, property_text, put_amqp10};
 
 use super::amqp10::{self, DUPLICATE_ID};
 use super::stomp::Target;
@@ -57,18 +57,16 @@ fn delay_ms(properties: Map<'_>) -> Result<u64, Error> {
     if !properties.iter().any(|(name, _)| name.as_bytes().starts_with(schedule::PREFIX.as_bytes())) {
         return Ok(0);
     }
-    schedule::delay_ms("property", |name| {
-        properties.get(name).filter(|value| *value != Primitive::Null).map(values::display)
-    })
+    Ok(schedule::Schedule::of_openwire(properties)?.head_delay_ms())
 }
 
 /// Returns `JMSDeliveryTime`, which OpenWire does not transmit.
-fn delivery_time(message: &Message<'_>) -> i64 {
+pub(crate) fn delivery_time(message: &Message<'_>) -> i64 {
     message.timestamp.saturating_add_unsigned(delay_ms(message.properties().unwrap_or_default()).unwrap_or(0))
 }
 
 /// Returns a destination that is neither temporary nor named in modified UTF-8.
-fn target(destination: Destination<'_>) -> Option<Target<'_>> {
+pub(crate) fn target(destination: Destination<'_>) -> Option<Target<'_>> {
     let name = str::from_utf8(destination.name.as_bytes()).ok().filter(|_| !is_temporary(destination.kind))?;
     Some(Target { name, is_topic: destination.kind == DestinationKind::Topic })
 }
@@ -135,7 +133,7 @@ fn check_fields_length(bytes: usize) -> Result<(), Error> {
 }
 
 /// Returns the broker's name for a stored message's reply-to, if that is temporary.
-fn temporary_reply_to(message: &Message<'_>) -> Option<QueueName> {
+pub(crate) fn temporary_reply_to(message: &Message<'_>) -> Option<QueueName> {
     let home = u128::from_str_radix(&message.cluster?.iter().next()?.value.to_str(), 16).ok()?;
     temporary_name(message.reply_to?, BrokerId(home.to_be_bytes()))
 }

@@ -1,44 +1,130 @@
 //! The scheduling properties of ActiveMQ Classic, which have the same meaning in every protocol.
 
+use crate::openwire::{display, property_text};
 use crate::{Error, ErrorKind};
+use chrono::DateTime;
+use croner::parser::{CronParser, Seconds};
+use packhorse_amqp10::message::MessageView;
+use packhorse_model::{ContentFormat, Head, MAX_DURATION_MS};
+use packhorse_openwire::{Message, Primitive};
 use std::borrow::Cow;
 
-/// What the names of all scheduling properties begin with.
+/// What the names of all scheduling properties begin with, and those of the AMQP annotations.
 pub(crate) const PREFIX: &str = "AMQ_SCHEDULED_";
+pub(crate) const ANNOTATION_PREFIX: &str = "x-opt-delivery-";
 pub(crate) const DELAY: &str = "AMQ_SCHEDULED_DELAY";
+const PERIOD: &str = "AMQ_SCHEDULED_PERIOD";
+const REPEAT: &str = "AMQ_SCHEDULED_REPEAT";
+const CRON: &str = "AMQ_SCHEDULED_CRON";
 /// Marks a message that has served its delay.
-pub(crate) const JOB_ID: &str = "scheduledJobId";
-pub(crate) const REPETITION: [&str; 3] = ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
+pub const JOB_ID: &str = "scheduledJobId";
+/// As in ActiveMQ Classic. It limits what one send can make the broker write at once.
+const MAX_REPEAT: u32 = 1000;
+/// The first words of the error for a larger number.
+pub const REPEAT_TOO_LARGE: &str = "The scheduled repeat value is too large";
+const MAX_CRON_BYTES: usize = 512;
 
-/// Returns the delay that a message asks for. `get` reads a value as text, and `noun` is the protocol's word for one.
-#[cold]
-pub(crate) fn delay_ms<'a>(noun: &str, get: impl Fn(&str) -> Option<Cow<'a, str>>) -> Result<u64, Error> {
-    if get(JOB_ID).is_some() {
-        return Ok(0);
-    }
-    refuse_repetition(noun, REPETITION, &get)?;
-    let Some(delay) = get(DELAY).filter(|text| !text.trim().is_empty()) else { return Ok(0) };
-    match delay.trim().parse::<f64>() {
-        Ok(millis) if millis.is_finite() => Ok(millis.ceil() as u64),
-        _ => {
-            let text = format!("{noun} {DELAY} must be a number of milliseconds, got {:?}", format!("{delay:.60}"));
-            Err(Error::new(ErrorKind::Invalid, text))
-        }
+packhorse_lane::wire_struct! {
+    /// When a message is delivered. A *series* is a first delivery and its repetitions.
+    #[derive(Default)]
+    pub struct Schedule {
+        /// From the send, or from a time of `cron`, to the first delivery.
+        pub delay_ms: u64,
+        /// Between the deliveries of a series.
+        pub period_ms: u64,
+        /// The repetitions in a series. `u32::MAX` means that it never ends.
+        pub repeat: u32,
+        /// The times at which a series begins, in UTC.
+        pub cron: Option<String>,
     }
 }
 
-/// Fails unless the values with these names describe a single delivery.
-pub(crate) fn refuse_repetition<'a>(
-    noun: &str,
-    [period, repeat, cron]: [&str; 3],
-    get: impl Fn(&str) -> Option<Cow<'a, str>>,
-) -> Result<(), Error> {
-    let is_set = |name| get(name).is_some_and(|text| !text.trim().is_empty() && text.trim().parse() != Ok(0.0));
-    // A period has no effect if the number of repetitions is 0.
-    let name =
-        [repeat, cron, period].into_iter().find(|&name| is_set(name) && (name != period || get(repeat).is_none()));
-    name.map_or(Ok(()), |name| {
-        let text = format!("{noun} {name} is not supported; schedule each message with {DELAY}");
-        Err(Error::new(ErrorKind::NotImplemented, text))
-    })
+impl Schedule {
+    /// `get` reads a value as text, and `noun` is the protocol's word for one.
+    #[cold]
+    pub(crate) fn read<'a>(noun: &str, get: impl Fn(&str) -> Option<Cow<'a, str>>) -> Result<Schedule, Error> {
+        if get(JOB_ID).is_some() {
+            return Ok(Schedule::default());
+        }
+        let get = |name| get(name).filter(|text| !text.trim().is_empty());
+        let invalid = |name, rule: &str| {
+            let value = format!("{:.60}", get(name).unwrap_or_default());
+            Error::new(ErrorKind::Invalid, format!("{noun} {name} must be {rule}, got {value:?}"))
+        };
+        let number = |name, rule| match get(name).map(|text| text.trim().parse::<f64>()) {
+            None => Ok(0.0),
+            Some(Ok(number)) if number.is_finite() => Ok(number.ceil()),
+            _ => Err(invalid(name, rule)),
+        };
+        let millis = |name| number(name, "a number of milliseconds").map(|ms| (ms as u64).min(MAX_DURATION_MS));
+        let (delay_ms, period_ms) = (millis(DELAY)?, millis(PERIOD)?);
+        let repeat = match number(REPEAT, "a number")? {
+            ..0.0 if period_ms == 0 => return Err(invalid(PERIOD, "above 0 for an endless repetition")),
+            ..0.0 => u32::MAX,
+            repeat if repeat <= MAX_REPEAT.into() => repeat as u32,
+            _ => {
+                let error = invalid(REPEAT, &format!("at most {MAX_REPEAT}, or -1 for no end"));
+                return Err(Error { text: format!("{REPEAT_TOO_LARGE}: {}", error.text), ..error });
+            }
+        };
+        let cron = get(CRON).filter(|text| text.trim() != "0").map(Cow::into_owned);
+        // Without a delay, the first delivery comes after one period.
+        let uses_period = delay_ms == 0 && cron.is_none() && (repeat > 0 || get(REPEAT).is_none());
+        let schedule = Schedule { delay_ms: if uses_period { period_ms } else { delay_ms }, period_ms, repeat, cron };
+        if schedule.cron.is_some() && schedule.next_series_ms(0).is_none() {
+            return Err(invalid(
+                CRON,
+                "the minute, hour, day, month and weekday of a date that exists, such as \"0 6 * * 1-5\"",
+            ));
+        }
+        Ok(schedule)
+    }
+
+    /// Annotations such as `x-opt-delivery-period` override the properties.
+    pub(crate) fn of_amqp10(view: &MessageView<'_>) -> Result<Schedule, Error> {
+        Schedule::read("application property", |name| {
+            let annotation = name.strip_prefix(PREFIX).filter(|_| name != DELAY);
+            let annotation =
+                annotation.and_then(|it| view.message_annotation(&[ANNOTATION_PREFIX, &it.to_lowercase()].concat()));
+            property_text(annotation.or_else(|| view.application_property(name))?.data())
+        })
+    }
+
+    pub(crate) fn of_openwire(properties: packhorse_openwire::Map<'_>) -> Result<Schedule, Error> {
+        Schedule::read("property", |name| properties.get(name).filter(|value| *value != Primitive::Null).map(display))
+    }
+
+    /// Returns the schedule of a message that arrives at `wall_ms`, if it repeats. `start` is the first part of the content.
+    pub fn repeating(head: &Head, start: &[u8], wall_ms: i64) -> Option<Schedule> {
+        head.due_ms()?;
+        let schedule = match head.format {
+            ContentFormat::Amqp10 => {
+                let view = Some(MessageView::stored(start)).filter(|_| head.message_format == 0)?;
+                let schedule = Schedule::of_amqp10(&view).ok().filter(Schedule::repeats)?;
+                let delay_ms = crate::amqp10::delivery_time(&view, wall_ms).saturating_sub(wall_ms);
+                Schedule { delay_ms: u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS), ..schedule }
+            }
+            ContentFormat::OpenWire => {
+                Schedule::of_openwire(Message::from_stored(start).ok()?.properties().ok()?).ok()?
+            }
+        };
+        schedule.repeats().then_some(schedule)
+    }
+
+    pub(crate) fn repeats(&self) -> bool {
+        self.repeat > 0 || self.cron.is_some()
+    }
+
+    /// Returns the delay for the message's head. A message that repeats always has one, by which the broker notices it.
+    pub(crate) fn head_delay_ms(&self) -> u64 {
+        self.delay_ms.max(self.repeats().into())
+    }
+
+    /// Returns the first time of `cron` after `after_ms`, in milliseconds since 1970.
+    pub fn next_series_ms(&self, after_ms: u64) -> Option<u64> {
+        let text = self.cron.as_ref().filter(|text| text.len() <= MAX_CRON_BYTES && text.is_ascii())?;
+        let cron = CronParser::builder().seconds(Seconds::Disallowed).sloppy_ranges(true).build().parse(text).ok()?;
+        let after = DateTime::from_timestamp((after_ms / 1000).try_into().ok()?, 0)?;
+        cron.find_next_occurrence(&after, false).ok()?.timestamp_millis().try_into().ok()
+    }
 }

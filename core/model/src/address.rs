@@ -10,6 +10,9 @@ use percent_encoding::percent_decode_str;
 /// Longest name of a queue or topic, in bytes of UTF-8.
 pub const NAME_LIMIT_BYTES: usize = 255;
 
+/// The queue in which the broker keeps repeating schedules. No client or bridge may use it.
+pub const SCHEDULER_QUEUE: &str = "ActiveMQ.Scheduler.Jobs";
+
 /// A valid name: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueName(Arc<str>);

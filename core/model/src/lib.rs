@@ -25,7 +25,7 @@ mod time;
 mod transaction;
 mod xid;
 
-pub use address::{Address, AddressError, NAME_LIMIT_BYTES, QueueName, split_options};
+pub use address::{Address, AddressError, NAME_LIMIT_BYTES, QueueName, SCHEDULER_QUEUE, split_options};
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;
 pub use ids::{ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};

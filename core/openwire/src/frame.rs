@@ -78,6 +78,24 @@ impl<'a> Frame<'a> {
 }
 
 impl MessageDispatch<'_> {
+    /// Encodes the frame for an advisory, with any command as the message's data structure.
+    ///
+    /// # Panics
+    /// If there is no message, or if the frame has 2 GiB or more.
+    pub fn encode_advisory(&self, subject: Command<'_>, out: &mut Vec<u8>) {
+        let (message, mut plain) = (Message { data_structure: None, ..self.message.expect("a message") }, Vec::new());
+        Frame::new(MessageDispatch { message: Some(message), ..*self }).encode(&mut plain);
+        // The content is followed by the properties and the data structure, which take one byte each if absent.
+        let after = Message { marshalled_properties: None, ..message }.length_after_content() - 2;
+        let end = plain.len() - size_of_val(&self.redelivery_counter) - after;
+        write_sized(out, |out| {
+            out.extend_from_slice(&plain[size_of::<i32>()..end - 1]);
+            out.extend([1, subject.code()].iter().chain(&crate::wire::NESTED_HEADER));
+            subject.write_fields(out);
+            out.extend_from_slice(&plain[end..]);
+        });
+    }
+
     /// Encodes the frame for a message whose content of `length` bytes is sent separately. Appends what precedes the
     /// content to `out`, and returns what follows it.
     ///

@@ -3,6 +3,7 @@
 use super::scan::Purpose;
 use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
 use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply};
+use crate::content::schedule::Schedule;
 use crate::error::Error;
 use crate::links::LARGE_FROM_BYTES;
 use crate::mail::{CommandStep, Payload, Principal};
@@ -59,6 +60,7 @@ impl Executor<'_> {
             MessageCommand::Insert(messages) => {
                 check_not_service(self.topology.queue_name(&name)?.as_str())?;
                 messages.iter().try_for_each(|message| check_size(message, self.cx.config.max_message_bytes))?;
+                messages.iter().try_for_each(check_single_delivery)?;
                 self.insert(id, Insertion { queue, messages: messages.into(), inserted: 0 }, None)
             }
             MessageCommand::PurgeProgress { command, stop } => {
@@ -210,4 +212,10 @@ fn check_size(message: &NewMessage, limit: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(invalid("message-too-large", format!("the message has {} bytes; the limit is {limit}", message.length())))
+}
+
+fn check_single_delivery(message: &NewMessage) -> Result<(), Refusal> {
+    let (head, content) = message.split(0, 0);
+    let detail = "an inserted message cannot have a repeating schedule (AMQ_SCHEDULED_REPEAT or AMQ_SCHEDULED_CRON); send it with a client";
+    Schedule::repeating(&head, &content, 0).map_or(Ok(()), |_| Err(invalid("invalid-message", detail.into())))
 }

@@ -19,6 +19,7 @@ pub struct ForwardingRule {
 /// A command for administrators. Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(clippy::enum_variant_names, reason = "the prefix names the object")]
 pub enum RoutingCommand {
     /// Lists the rules in name order. Answered by [`RoutingReply::Rules`].
     RuleList,

@@ -4,6 +4,7 @@
 
 use super::Context;
 use crate::io::Level;
+use crate::mail::AdvisoryKind;
 use crate::outbox::Outbox;
 use packhorse_model::{QueueName, Reason, SortedMap};
 use packhorse_queue::{DiscardReason, Discards, Queue};
@@ -88,6 +89,9 @@ impl Context {
 
     pub(crate) fn record_discards(&mut self, queue: &Queue, reason: DiscardReason, count: u64, why: &str) {
         if count > 0 {
+            if reason == DiscardReason::Expired && self.advisories.includes(AdvisoryKind::Expired) {
+                self.advise_discarded(queue, count);
+            }
             self.notices.discards.add(reason, count);
             self.record_notices(Some(queue.name()), Notice::Discarded(reason), count, &|| explain(reason, why));
         }

@@ -4,11 +4,13 @@
 
 use super::Broker;
 use crate::error::Error;
-use crate::mail::{AdminMail, Answer, Body, LinksMail, Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail};
+use crate::mail::{
+    AdminMail, Answer, Body, ConsumerKey, LinksMail, Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail,
+};
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_access::Right;
-use packhorse_model::{DuplicateId, QueueId, QueueKind, QueueName};
+use packhorse_model::{DuplicateId, Pattern, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
 /// A request that needs no link.
@@ -31,6 +33,12 @@ pub(crate) enum Operation<'a> {
     AdoptTemporary { name: QueueName, alias: Arc<str> },
     /// Records that the client session with this digest acknowledges in order.
     NoteOrderedSession(DuplicateId),
+    /// Gives the receipt's connection the id that advisories show. There is no answer.
+    NameConnection(Arc<str>),
+    /// The same for the receipt's link, which is about to open.
+    NameLink(ConsumerKey),
+    /// Asks for `Event::Advice` on these topics, in place of any others. A new consumer also hears of what exists.
+    WatchAdvisories { topics: Vec<Pattern>, new: Option<(ConsumerKey, Vec<Pattern>)> },
     /// Waits until all that this shard has asked of any queue is durable.
     Barrier,
 }
@@ -50,7 +58,7 @@ impl Broker<'_> {
                 self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(receipt.link)).into())
             }
             Operation::EndSubscription(_) => return Ok(0),
-            Operation::CheckTarget(address) => return self.addresses().find_recipient(user, address, false).map(|_| 0),
+            Operation::CheckTarget(address) => return self.addresses().find_addressee(user, address, false).map(|_| 0),
             Operation::AdoptTemporary { name, alias } => {
                 // The registry holds it, so that its deletion precedes its creation by a reconnected client.
                 self.links.temporaries.insert(receipt.link, name, REGISTRY, Some(alias));
@@ -65,6 +73,18 @@ impl Broker<'_> {
             }
             Operation::RemoveSubscription(key) | Operation::RemoveKnownSubscription(key) => {
                 self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into())
+            }
+            Operation::NameConnection(id) => {
+                self.links.presence.name_connection(receipt.link, id);
+                return Ok(0);
+            }
+            Operation::NameLink(id) => {
+                self.links.presence.name_link(receipt.link, id);
+                return Ok(0);
+            }
+            Operation::WatchAdvisories { topics, new } => {
+                self.watch_advisories(receipt.link, user, topics, new);
+                return Ok(0);
             }
             Operation::Barrier => return Ok(self.barrier(receipt)),
         }

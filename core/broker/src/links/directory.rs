@@ -66,7 +66,9 @@ impl DirectoryWatch {
 
 fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEvent> {
     let is_topic = id.kind() == QueueKind::Topic;
-    let is_ordinary = (is_topic || id.kind() == QueueKind::Queue) && !id.is_transient();
+    let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
+        && !id.is_transient()
+        && name.as_str() != packhorse_model::SCHEDULER_QUEUE;
     is_ordinary.then(|| DirectoryEvent::Ordinary { name: name.clone(), is_topic, exists })
 }
 

@@ -2,15 +2,16 @@
 //!
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
 
+use super::relay::Addressee;
 use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec, browsing};
 use crate::error::Error;
 use crate::mail::{
-    Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole, Numbering, OpenStep,
-    Principal, REGISTRY, Request, Subscription,
+    AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole,
+    Numbering, OpenStep, Principal, REGISTRY, Request, Subscription,
 };
-use crate::topology::{Route, check_new_name, check_not_service};
+use crate::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_access::Right;
-use packhorse_model::{Address, Outcome, Pattern, ProducerId, Temporary};
+use packhorse_model::{Address, Outcome, Pattern, ProducerId, SCHEDULER_QUEUE, Temporary};
 use packhorse_queue::ConsumerOptions;
 use std::sync::Arc;
 
@@ -73,6 +74,10 @@ pub(super) struct Opening {
     peer: Arc<str>,
 }
 
+fn is_service(address: &Address) -> bool {
+    ServiceName::parse(address.name().as_str()).is_some()
+}
+
 impl Addresses<'_> {
     pub(super) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
         let address = self.topology.link_address(text, bare_is_topic)?;
@@ -108,6 +113,7 @@ impl Broker<'_> {
 
     pub(super) fn release_name(&mut self, link: LinkRef) {
         self.links.grants.remove(&link);
+        self.links.presence.close_link(self.cx, link);
         self.links.browsers.close(self.cx, link);
         self.delete_temporary(link);
         self.cx.outbox.post(Body::Frontend(FrontendMail::Release(link)));
@@ -132,8 +138,15 @@ impl Broker<'_> {
         let address = address.map(|address| self.addresses().parse_address(address, bare_is_topic)).transpose()?;
         // A link that cannot open must not take over another one.
         if let Some(address) = &address {
-            if role == LinkRole::Producer || self.topology.directory().by_address(address).is_none() {
-                check_not_service(address.name().as_str())?;
+            let name = address.name().as_str();
+            let is_usable = match role {
+                LinkRole::Producer => is_service(address),
+                LinkRole::Consumer => {
+                    name != SCHEDULER_QUEUE && self.topology.directory().by_address(address).is_some()
+                }
+            };
+            if !is_usable {
+                check_not_service(name)?;
             }
             self.addresses().authorize(user, spec.right(), address.name())?;
             if role == LinkRole::Consumer {
@@ -164,24 +177,36 @@ impl Broker<'_> {
             }
             OpenStep::Resolve => self.resolve(link).err().and_then(ended),
             OpenStep::ProducerRegistered { queue, floor } => {
-                let Opening { user, address, spec: LinkSpec::Producer(spec), name, .. } =
+                let Opening { user, mut address, spec: LinkSpec::Producer(spec), name, .. } =
                     self.links.opening.remove(&link)?
                 else {
                     return None;
                 };
+                let service = address.take_if(|address| is_service(address));
                 let route = if address.is_some() { self.topology.route(queue) } else { Some(Route::NONE) };
                 let Some(route) = route else { return ended(Error::deleted_while_opening()) };
                 self.links.producers.insert((queue, link));
-                let producer = Box::new(Producer::new(link, user, ClientKey::of(&name.container), route, spec));
+                let mut producer = Box::new(Producer::new(link, user, ClientKey::of(&name.container), route, spec));
+                producer.relay.iter_mut().for_each(|relay| relay.fixed = service.clone().map(Addressee::Service));
+                if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
+                    self.links.presence.open_link(self.cx, link, name, address, None);
+                }
                 Some(Event::ProducerOpened { producer, floor })
             }
+            OpenStep::Subscribed { queue, consumer } if link.connection == AGENT => {
+                self.cx.outbox.post(AgentMail::Subscribed(queue, consumer).into());
+                None
+            }
             OpenStep::Subscribed { queue, consumer } => {
-                let Some(Opening { spec: LinkSpec::Consumer(spec), .. }) = self.links.opening.remove(&link) else {
+                let Some(Opening { spec: LinkSpec::Consumer(spec), name, address: Some(address), .. }) =
+                    self.links.opening.remove(&link)
+                else {
                     if !self.links.cursors.on_subscribed(self.cx, self.queues, link, consumer) {
                         self.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Clean });
                     }
                     return None;
                 };
+                self.links.presence.open_link(self.cx, link, name, address, Some(&spec));
                 Some(Event::ConsumerOpened(Box::new(Consumer::new(link, queue, consumer, spec))))
             }
         }
@@ -197,7 +222,8 @@ impl Broker<'_> {
         if located.is_some() {
             self.links.opening.entry(link).and_modify(|opening| opening.address = located);
         }
-        let Opening { user, address: Some(address), spec, .. } = &self.links.opening[&link] else {
+        let Opening { user, address, spec, .. } = &self.links.opening[&link];
+        let Some(address) = address.as_ref().filter(|it| spec.right() != Right::Send || !is_service(it)) else {
             self.cx.outbox.post(OpenStep::ProducerRegistered { queue: Route::NONE.queue, floor: None }.of(link));
             return Ok(());
         };

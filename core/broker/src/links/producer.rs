@@ -11,7 +11,8 @@ use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal, ProducerSignal, TxnHandle,
+    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal,
+    ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
 };
 use crate::topology::Route;
 use copies::Copies;
@@ -63,6 +64,9 @@ pub(crate) struct Resumed {
 enum Plan {
     Direct(Recipient),
     Copies(Box<Copies>),
+    /// For the agent. `None` once it has been sent there.
+    Request(Option<Box<ServiceRequest>>),
+    Served(Result<(), Error>),
 }
 
 #[derive(Debug)]
@@ -89,10 +93,10 @@ pub(crate) struct ProducerState {
 #[derive(Debug)]
 pub(crate) struct Producer {
     pub(super) link: LinkRef,
-    user: Principal,
+    pub(super) user: Principal,
     client: ClientKey,
     pub(super) route: Route,
-    relay: Option<Box<Relay>>,
+    pub(super) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
@@ -123,7 +127,8 @@ impl Producer {
 
     #[inline]
     pub(crate) fn producer_state(&self) -> ProducerState {
-        let (is_relay, has_backlog) = (self.relay.is_some(), !self.backlog.is_empty());
+        let (is_relay, has_backlog) =
+            (self.relay.as_ref().is_some_and(|relay| relay.fixed.is_none()), !self.backlog.is_empty());
         ProducerState { link: self.link, is_relay, has_backlog, is_finished: self.closed && !has_backlog }
     }
 
@@ -160,7 +165,13 @@ impl Producer {
                 match &mut first.to {
                     Plan::Direct(to) => to.on_created(error),
                     Plan::Copies(copies) => copies.on_created(error),
+                    Plan::Request(_) | Plan::Served(_) => {}
                 }
+            }
+            ProducerSignal::Committed(error)
+                if let Some(Backlogged { to: to @ Plan::Request(_), .. }) = self.backlog.front_mut() =>
+            {
+                *to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)))
             }
             ProducerSignal::Committed(error) => copies::on_committed(&mut self.backlog, error),
             _ => {}
@@ -193,15 +204,15 @@ impl Broker<'_> {
 
     /// Sets the destination of a relay's next message.
     fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
-        let recipient = self.addresses().find_recipient(&from.user, to, bare_is_topic)?;
-        from.route.default_durable = match &recipient {
-            Recipient::Found(route) => route.default_durable,
-            Recipient::Missing(Address::Queue(name) | Address::Topic(name)) => {
+        let addressee = self.addresses().find_addressee(&from.user, to, bare_is_topic)?;
+        from.route.default_durable = match &addressee {
+            Addressee::One(Recipient::Found(route)) => route.default_durable,
+            Addressee::One(Recipient::Missing(Address::Queue(name) | Address::Topic(name))) => {
                 self.topology.address_policy(&self.cx.config, name.as_str()).queue.default_durable
             }
-            Recipient::Creating(_) | Recipient::Refused(_) => unreachable!("only a backlogged message waits"),
+            _ => true,
         };
-        from.relay.as_mut().expect("the producer is a relay").next = Some(Addressee::One(recipient));
+        from.relay.as_mut().expect("the producer is a relay").next = Some(addressee);
         Ok(())
     }
 
@@ -221,7 +232,7 @@ impl Broker<'_> {
         from.credit.observe(message.payload.length());
         let to = match &mut from.relay {
             None => Addressee::One(Recipient::Found(from.route)),
-            Some(relay) => relay.next.take().expect("a relayed message was addressed"),
+            Some(relay) => relay.next.take().or_else(|| relay.fixed.clone()).expect("a relayed message was addressed"),
         };
         if !from.uses_credit
             && self.cx.storage.pressure().low_space
@@ -232,6 +243,7 @@ impl Broker<'_> {
         }
         if let Addressee::One(Recipient::Found(route)) = to
             && self.topology.forwarding().is_empty()
+            && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
         {
             return self.publish_now(from, route, txns, message);
@@ -296,6 +308,11 @@ impl Broker<'_> {
                 self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
             }
             Plan::Copies(_) => self.poll_copies(from, txns),
+            Plan::Request(request) => {
+                self.cx.outbox.send(REGISTRY, AgentMail::Request(from.link, *request.take()?).into());
+                Poll::Pending
+            }
+            Plan::Served(result) => Poll::Ready(result.clone()),
         };
         let Poll::Ready(progress) = progress else { return None };
         let Backlogged { message, to, .. } = from.backlog.pop_front()?;
@@ -303,19 +320,26 @@ impl Broker<'_> {
         txns.count_backlog(message.txn, -1);
         let (confirm, txn) = (message.confirm, message.txn);
         let result = match to {
-            Plan::Copies(copies) if copies.are_stored() => {
-                confirm.into_iter().for_each(|tag| self.cx.storage.confirm(from.link, tag, &mut self.cx.outbox));
-                Published::Pending
-            }
+            Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
             to if let Err(error) = progress.and_then(|()| self.check_space_after_close(from.link, &message)) => {
                 self.discard_planned(txns, &message, &to);
                 self.refuse_copies(from.link, confirm, error)
             }
             Plan::Copies(mut copies) => self.publish_copies(from, &mut copies, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
-            Plan::Direct(_) => unreachable!("the recipient was found"),
+            Plan::Served(_) => self.complete(from.link, txns, &message),
+            Plan::Direct(_) | Plan::Request(_) => unreachable!("the message is ready"),
         };
         Some(Resumed { confirm, txn, result })
+    }
+
+    /// Answers a message for which no queue answers.
+    fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
+        if let Some((handle, state)) = message.txn.and_then(|handle| Some((handle, txns.txn_state(handle)?))) {
+            return Published::Staged(state.txn, handle);
+        }
+        message.confirm.into_iter().for_each(|tag| self.cx.storage.confirm(link, tag, &mut self.cx.outbox));
+        Published::Pending
     }
 
     fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: &Plan) {
@@ -461,7 +485,11 @@ impl Broker<'_> {
         if reason != CloseReason::Lost {
             return (!producer.backlog.is_empty()).then_some(producer);
         }
-        producer.backlog.retain(|Backlogged { message, to, .. }| {
+        producer.backlog.retain_mut(|Backlogged { message, to, .. }| {
+            if let Plan::Request(None) = to {
+                // It must stay for its answer.
+                txns.count_backlog(message.txn.take(), -1);
+            }
             if message.txn.is_some() {
                 txns.count_backlog(message.txn, -1);
                 self.discard_planned(txns, message, to);

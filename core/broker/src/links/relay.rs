@@ -4,15 +4,15 @@
 //! A message for a missing queue waits in the link's backlog while the queue is created.
 
 use super::{AddressOptions, Addresses, Broker, TemporaryService};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::mail::{LinkRef, Principal, Request};
-use crate::topology::{Route, check_not_service};
+use crate::topology::{Route, ServiceName, check_not_service};
 use packhorse_access::Right;
 use packhorse_model::{Address, QueueId, SortedSet};
 use std::task::Poll;
 
 /// Where one message goes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Recipient {
     Found(Route),
     Missing(Address),
@@ -29,33 +29,48 @@ impl Recipient {
 }
 
 /// What a sender has addressed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Addressee {
     One(Recipient),
     /// The members of a composite destination.
     Several(Vec<Address>),
+    /// An address with a [`ServiceName`].
+    Service(Address),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Relay {
     /// The addressee of the message that is arriving.
     pub(super) next: Option<Addressee>,
+    /// The addressee of all messages, if the link has an address that is no queue or topic.
+    pub(super) fixed: Option<Addressee>,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }
 
 impl Addresses<'_> {
     pub(super) fn find_recipient(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Recipient, Error> {
+        match self.find_addressee(user, to, bare_is_topic)? {
+            Addressee::One(recipient) => Ok(recipient),
+            _ => Err(Error::new(ErrorKind::Invalid, format!("\"{to:.255}\" must name a queue or a topic here"))),
+        }
+    }
+
+    #[inline]
+    pub(super) fn find_addressee(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Addressee, Error> {
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {
             AddressOptions::from_query(options)?;
         }
         let address = self.parse_address(to, bare_is_topic)?;
+        if ServiceName::parse(address.name().as_str()).is_some() {
+            return self.authorize(user, Right::Send, address.name()).map(|()| Addressee::Service(address));
+        }
         check_not_service(address.name().as_str())?;
         self.authorize(user, Right::Send, address.name())?;
         match self.topology.resolve(&address)? {
-            Some(route) => Ok(Recipient::Found(route)),
-            None => self.check_auto_create(user, &address).map(|()| Recipient::Missing(address)),
+            Some(route) => Ok(Addressee::One(Recipient::Found(route))),
+            None => self.check_auto_create(user, &address).map(|()| Addressee::One(Recipient::Missing(address))),
         }
     }
 }

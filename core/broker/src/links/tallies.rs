@@ -7,9 +7,12 @@ use packhorse_model::SortedMap;
 /// The tag of the answers that a producer's credit waits for. No front end uses it.
 pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
 
-/// For each link and tag: the missing answers, and the first error.
+/// The missing answers, and the first error.
+type Tally = (usize, Option<Box<Error>>);
+
+/// By link and tag.
 #[derive(Debug, Default)]
-pub(crate) struct Tallies(SortedMap<(LinkRef, u64), (usize, Option<Box<Error>>)>);
+pub(crate) struct Tallies(SortedMap<(LinkRef, u64), Tally>);
 
 impl Tallies {
     pub(super) fn len(&self) -> usize {

@@ -36,6 +36,10 @@ impl Temporaries {
         self.owners.insert(name, link.connection);
     }
 
+    pub(super) fn is_owner(&self, link: LinkRef) -> bool {
+        self.by_creator.contains_key(&link)
+    }
+
     pub(super) fn has_owner(&self, name: &QueueName) -> bool {
         self.owners.contains_key(name)
     }

@@ -302,6 +302,7 @@ impl TxnWork {
         self.permit = None;
         self.cancel_starts(broker, None);
         broker.links.directory.forget(connection);
+        broker.links.presence.close_connection(broker.cx, connection);
         self.end_pacing(broker, connection);
         if let Some(session) = self.client_session.take() {
             broker.links.client_sessions.remove(&(session, connection));

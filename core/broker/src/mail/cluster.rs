@@ -66,10 +66,12 @@ pub(crate) enum Service {
     Browsing = 7,
     Temporary = 8,
     Management = 9,
+    Requests = 10,
+    Advisories = 11,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 9] = [
+    pub(crate) const ALL: [Service; 11] = [
         Service::Definitions,
         Service::Users,
         Service::Lifecycle,
@@ -79,6 +81,8 @@ impl Service {
         Service::Browsing,
         Service::Temporary,
         Service::Management,
+        Service::Requests,
+        Service::Advisories,
     ];
 
     pub(crate) fn event(self, event: ServiceEvent) -> Body {

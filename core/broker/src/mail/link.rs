@@ -138,7 +138,7 @@ pub(crate) enum ProducerSignal {
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),
-    /// The broker's own transaction for the link has committed, unless there is an error.
+    /// The broker's own transaction for the link has committed, or its request is done, unless there is an error.
     Committed(Option<Box<Error>>),
 }
 

@@ -9,7 +9,7 @@ use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
-use crate::mail::{Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
+use crate::mail::{AdvisoryKind, Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
 use packhorse_queue::{Enqueue, Input};
 
@@ -129,6 +129,9 @@ impl Publisher<'_> {
         let queue = &self.driver.slots[slot];
         queue.apply_default_times(&mut message.head);
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
+        if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue {
+            cx.advise_no_consumer(queue, message.head, message.payload.bytes());
+        }
         match message.completion {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {

@@ -7,7 +7,7 @@
 use super::driver::Driver;
 use super::operator::Operator;
 use crate::context::{Context, Notice};
-use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry, Request};
+use crate::mail::{AdvisoryKind, Body, QueuesMail, Receipt, RelocatedEntry, Request};
 use crate::storage::Due;
 use crate::topology::{Topology, Waiter};
 use bytes::Bytes;
@@ -245,6 +245,9 @@ impl Driver {
         }
         if let Some(letter) = relocation.overlay.dead_letter.as_ref().filter(|_| moved && token.is_none()) {
             self.log_dead_letter(cx, slot, from.sequence, letter.reason);
+            if cx.advisories.kinds != 0 {
+                advise(cx, &self.slots[slot], to, &relocation);
+            }
         }
     }
 
@@ -265,6 +268,15 @@ impl Driver {
         } else {
             cx.record_notice(Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
         }
+    }
+}
+
+#[cold]
+fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation) {
+    let content = if let Content::Body(place) = relocation.content { cx.storage.cache().get(place) } else { None };
+    let expired = (reason_of(relocation) == Reason::Expired).then_some(AdvisoryKind::Expired);
+    for kind in expired.into_iter().chain([AdvisoryKind::DeadLetter]) {
+        cx.advise_relocation(kind, from, to, relocation.head, content.as_deref());
     }
 }
 

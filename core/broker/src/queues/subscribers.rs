@@ -34,8 +34,13 @@ impl Subscribers {
         Subscribers { by_id: seed.map(), ..Subscribers::default() }
     }
 
+    /// Counts what must end with its connection, which the scheduler's consumer does not.
     pub(super) fn len(&self) -> usize {
-        self.by_id.len().max(self.by_queue.len()) + self.drains.len()
+        let own = self
+            .by_queue
+            .iter()
+            .filter(|(_, id)| self.link_of(*id).is_some_and(|it| it.connection == crate::mail::AGENT));
+        self.by_id.len().max(self.by_queue.len()) + self.drains.len() - own.count()
     }
 
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {

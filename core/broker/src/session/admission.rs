@@ -4,7 +4,7 @@ use super::login::refusal;
 use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, XaMode};
-use crate::mail::{ClientIdEvent, Exclusivity};
+use crate::mail::{ClientIdEvent, Exclusivity, Principal};
 use packhorse_access::Verdict;
 use packhorse_model::ClientSession;
 use packhorse_sasl::Mechanism;
@@ -152,12 +152,17 @@ impl Session {
     /// Checks that the login is still valid, and counts the connection against its user's limit until it logs out.
     ///
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
-    pub(crate) fn admit(&mut self, broker: &Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
+    pub(crate) fn admit(&mut self, broker: &mut Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
         let left_ms = self.peer.user.expires_ms().map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
         let result =
             if left_ms == Some(0) { Err(expired()) } else { self.txns.admit(broker, &self.peer.user, xa_mode) };
         self.admission.expires_ms = left_ms.map(|ms| broker.mono_ms() + ms as u64);
         self.peer.is_authenticated |= result.is_ok();
+        // AMQP states the client id after the login, and is then admitted again.
+        if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty() {
+            let super::Peer { origin, client_id, address, user, .. } = &self.peer;
+            broker.add_client(origin.connection, client_id.clone(), address.clone(), user.clone());
+        }
         self.admission.deadline_ms =
             result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
         result

@@ -409,11 +409,10 @@ impl<E: Encoder> Channel<E> {
             {
                 return Err(error);
             }
-            Answer::Ended(error) if self.drop_member(broker, link.generation) => {
-                if error.kind != ErrorKind::Deleted {
-                    self.refuse(broker, None, &error);
-                }
-            }
+            Answer::Ended(error) if self.drop_member(broker, link.generation) => match error.kind {
+                ErrorKind::Deleted => {}
+                _ => self.refuse(broker, None, &error),
+            },
             // The protocol cannot tell the client that one subscription has ended.
             Answer::Ended(error)
                 if let Some(terms) = self

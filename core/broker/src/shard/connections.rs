@@ -2,8 +2,8 @@
 
 use crate::frontend::{Frontend, Report, StoreOutbox};
 use crate::idle::IdleSlots;
-use crate::links::{Broker, Event};
-use crate::mail::{LinkRef, STORE_OUTBOX};
+use crate::links::{Agent, Broker, Event};
+use crate::mail::{AGENT, LinkRef, STORE_OUTBOX};
 use crate::session::Status;
 use packhorse_model::{ConnectionId, Map, Seed, ShardId, SortedSet};
 use std::hash::BuildHasher;
@@ -41,6 +41,7 @@ pub(super) struct Connections {
     idle: IdleSlots,
     /// Has links like a connection, but no socket.
     pub(super) store_outbox: StoreOutbox,
+    pub(super) agent: Agent,
 }
 
 impl Connections {
@@ -54,6 +55,7 @@ impl Connections {
             timers: SortedSet::new(),
             idle: IdleSlots::default(),
             store_outbox: StoreOutbox::default(),
+            agent: Agent::default(),
         }
     }
 
@@ -106,6 +108,8 @@ impl Connections {
             frontend.on_event(broker, event);
         } else if id == STORE_OUTBOX {
             self.store_outbox.on_event(broker, event);
+        } else if let (AGENT, Event::Link(link, answer)) = (id, event) {
+            self.agent.on_answer(broker, link, answer);
         }
     }
 

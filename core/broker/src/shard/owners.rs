@@ -11,7 +11,7 @@ use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
 use crate::links::{Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES, TemporaryService};
-use crate::mail::{Answer, Body, LinkRef, Service, ServiceEvent};
+use crate::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::queues::QueueSet;
@@ -54,6 +54,7 @@ impl Owners {
             javax_exceptions: false,
             populates_user_id: false,
             spans: None,
+            advisories: Default::default(),
             notices: Notices::default(),
             storage: Storage::new(&config, id, store),
             outbox: Outbox::new(id, shards),
@@ -99,6 +100,7 @@ impl Owners {
                 broker.set_access(access, |broker, id, event| connections.notify(broker, id, event));
                 connections.for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
+            Body::Agent(mail) => connections.agent.on_mail(&mut self.broker(), *mail),
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Closure(closure) => {
                 cx.closure = closure;
@@ -130,6 +132,7 @@ impl Owners {
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
                 .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
+            Service::Requests | Service::Advisories => connections.agent.serve(&mut self.broker(), service, event),
             Service::Management => self.admin.management.on_event(&mut self.cx, event),
         }
     }
@@ -197,6 +200,8 @@ fn deliver_answer(broker: &mut Broker<'_>, connections: &mut Connections, link: 
         frontend.on_event(broker, Event::Link(link, answer));
     } else if link.connection == CURSORS {
         Browsing(broker).on_queue_answer(link, answer);
+    } else if link.connection == AGENT {
+        connections.agent.on_answer(broker, link, answer);
     } else {
         connections.store_outbox.on_event(broker, Event::Link(link, answer));
     }

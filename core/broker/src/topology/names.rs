@@ -5,8 +5,8 @@ use packhorse_model::{QueueName, split_options};
 
 /// Where other brokers answer requests themselves. A final dot stands for any continuation.
 const SERVICES: [(&str, &str); 7] = [
-    ("ActiveMQ.Scheduler.", "the scheduler management of ActiveMQ Classic"),
-    ("ActiveMQ.Statistics.", "the statistics plugin of ActiveMQ Classic"),
+    ("ActiveMQ.Scheduler.", "a queue or topic of the scheduler"),
+    ("ActiveMQ.Statistics.", "a queue or topic of the statistics service"),
     ("ActiveMQ.Agent", "the command agent of ActiveMQ Classic"),
     ("activemq.management", "the management address of Artemis"),
     ("activemq.management.", "a reply address of Artemis management"),
@@ -35,4 +35,28 @@ pub(crate) fn check_new_name(name: &QueueName) -> Result<(), Error> {
         return Err(Error::new(ErrorKind::Invalid, text));
     }
     check_not_service(plain)
+}
+
+/// An address at which the broker answers requests, as ActiveMQ Classic does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceName<'a> {
+    Scheduler,
+    BrokerStatistics,
+    /// With the rest of the name.
+    DestinationStatistics(&'a str),
+    SubscriptionStatistics,
+}
+
+impl ServiceName<'_> {
+    #[inline]
+    pub(crate) fn parse(name: &str) -> Option<ServiceName<'_>> {
+        if name.eq_ignore_ascii_case("ActiveMQ.Scheduler.Management") {
+            return Some(ServiceName::Scheduler);
+        }
+        match name.strip_prefix("ActiveMQ.Statistics.")? {
+            "Broker" => Some(ServiceName::BrokerStatistics),
+            "Subscription" => Some(ServiceName::SubscriptionStatistics),
+            rest => Some(ServiceName::DestinationStatistics(rest.strip_prefix("Destination")?.trim_start_matches('.'))),
+        }
+    }
 }

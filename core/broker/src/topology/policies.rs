@@ -117,6 +117,12 @@ impl Topology {
     }
 
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
+        if queue.name.as_str() == packhorse_model::SCHEDULER_QUEUE {
+            // A schedule whose destination refuses the message is tried again every second.
+            let mut policy = Policy::from(QueueSettings { delivery_limit: 0, ..QueueSettings::default() });
+            policy.redelivery_delay_ms = 1_000;
+            return policy;
+        }
         let is_declared = self.policies.declared.contains_key(&queue.id);
         let stored = QueueSettings { delivery_limit: queue.settings.delivery_limit, ..QueueSettings::default() };
         let mut policy = self.apply_rules(config, queue.address(), stored);

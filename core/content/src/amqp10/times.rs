@@ -1,7 +1,6 @@
 //! The delivery and expiry times that a message states. They become broker time on arrival, so that later changes of
 //! the wall clock do not affect them.
 
-use crate::openwire::property_text;
 use crate::schedule;
 use crate::{Error, ErrorKind};
 use packhorse_amqp10::codec::{Data, Map};
@@ -10,7 +9,6 @@ use packhorse_model::{Head, HeadFlags};
 
 pub(crate) const DELIVERY_TIME: &str = "x-opt-delivery-time";
 pub(super) const DELIVERY_DELAY: &str = "x-opt-delivery-delay";
-const REPETITION: [&str; 3] = ["x-opt-delivery-period", "x-opt-delivery-repeat", "x-opt-delivery-cron"];
 
 /// Adds the message's absolute expiry time and its delay to the head that it got at the wall-clock time `wall_ms`.
 #[inline]
@@ -24,7 +22,7 @@ pub fn read_times(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) -> Resu
             map.items().len() > prefix.len() && map.iter().any(|(key, _)| key.as_text().is_some_and(has_prefix))
         })
     };
-    if has_key(view.message_annotations(), "x-opt-delivery-")
+    if has_key(view.message_annotations(), schedule::ANNOTATION_PREFIX)
         || has_key(view.application_properties(), schedule::PREFIX)
     {
         head.delay_by(u64::try_from(delay_ms(view, wall_ms)?).unwrap_or(0));
@@ -35,18 +33,16 @@ pub fn read_times(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) -> Resu
 /// Returns how long a message that is sent at `wall_ms` asks to be delayed. Annotations override the property.
 #[cold]
 fn delay_ms(view: &MessageView<'_>, wall_ms: i64) -> Result<i64, Error> {
-    let annotation = |name: &str| property_text(view.message_annotation(name)?.data());
-    schedule::refuse_repetition("message annotation", REPETITION, annotation)?;
-    let property = |name: &str| property_text(view.application_property(name)?.data());
-    let by_property = i64::try_from(schedule::delay_ms("application property", property)?).unwrap_or(i64::MAX);
-    match millis(view, DELIVERY_TIME)? {
-        Some(at_ms) => Ok(at_ms.saturating_sub(wall_ms)),
-        None => Ok(millis(view, DELIVERY_DELAY)?.unwrap_or(by_property)),
-    }
+    let schedule = schedule::Schedule::of_amqp10(view)?;
+    let delay_ms = match millis(view, DELIVERY_TIME)? {
+        Some(at_ms) => at_ms.saturating_sub(wall_ms),
+        None => millis(view, DELIVERY_DELAY)?.unwrap_or(schedule.delay_ms.cast_signed()),
+    };
+    Ok(if schedule.repeats() { delay_ms.max(1) } else { delay_ms })
 }
 
 /// Returns `JMSDeliveryTime` for a message with this timestamp.
-pub(super) fn delivery_time(view: &MessageView<'_>, timestamp: i64) -> i64 {
+pub(crate) fn delivery_time(view: &MessageView<'_>, timestamp: i64) -> i64 {
     timestamp.saturating_add(delay_ms(view, timestamp).unwrap_or(0))
 }
 

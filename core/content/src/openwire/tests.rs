@@ -105,8 +105,8 @@ fn a_delay_is_a_number_or_a_string_and_applies_once() {
     assert_eq!([number, text].map(|delay| due(&[(schedule::DELAY, delay)])), [Ok(Some(51)), Ok(Some(51))]);
     assert_eq!(due(&[(schedule::DELAY, number), (schedule::JOB_ID, word)]), Ok(None));
     assert!(due(&[(schedule::DELAY, word)]).unwrap_err().contains("soon"));
-    for name in schedule::REPETITION {
-        assert!(due(&[(name, number)]).unwrap_err().contains(name));
+    for name in ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"] {
+        assert!(due(&[(name, word)]).unwrap_err().contains(name));
     }
 }
 

@@ -63,7 +63,7 @@ fn character(unit: u16) -> char {
 }
 
 /// Returns an OpenWire value as text. Maps and lists look as they do in Java.
-pub(super) fn display(value: Primitive<'_>) -> Cow<'_, str> {
+pub(crate) fn display(value: Primitive<'_>) -> Cow<'_, str> {
     Cow::Owned(match value {
         Primitive::String(text) => return text.to_str(),
         Primitive::Null => "null".into(),

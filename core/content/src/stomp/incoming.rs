@@ -160,7 +160,7 @@ impl Incoming<'_> {
         if !self.frame.headers().any(|(name, _)| name.starts_with(schedule::PREFIX)) {
             return Ok(0);
         }
-        schedule::delay_ms("header", |name| self.frame.get(name).map(Into::into))
+        Ok(schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?.head_delay_ms())
     }
 }
 

@@ -75,7 +75,9 @@ wire_struct! {
 impl Terms {
     /// Returns whether the named queue is carried.
     pub fn covers(&self, queue: &QueueName) -> bool {
-        self.include.matches(queue.as_str()) && !self.exclude.matches(queue.as_str())
+        self.include.matches(queue.as_str())
+            && !self.exclude.matches(queue.as_str())
+            && (self.bridge.is_none() || queue.as_str() != packhorse_model::SCHEDULER_QUEUE)
     }
 
     /// Returns the same terms, seen from the other side.

@@ -208,6 +208,7 @@ impl Connection {
             links::Event::Login(_)
             | links::Event::AccessChanged
             | links::Event::ClientId(_)
+            | links::Event::Advice(_)
             | links::Event::Directory(_) => {}
             links::Event::Superseded => {
                 let why = "another connection of the same client session asks for a commit's outcome";

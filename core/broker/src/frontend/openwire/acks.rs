@@ -119,7 +119,7 @@ impl Connection {
             (None, Some(range)) => self.apply_ack(broker, key, range, ack),
             (None, None) => {}
             (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
-            (Some(Ok(Some(_))), None) if self.temporaries.advises(key) => {}
+            (Some(Ok(Some(_))), None) if self.listeners.contains(key) => {}
             (Some(Ok(Some(handle))), None) => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
             (Some(discarded), range) => {
                 if let Some(range) = range {

@@ -59,6 +59,7 @@ pub(crate) struct Connection {
     pub(super) producers: Producers,
     pub(super) consumers: Consumers,
     pub(super) temporaries: Temporaries,
+    pub(super) listeners: super::advisories::Listeners,
     pub(super) transactions: Transactions,
     /// Why the socket is gone. Commands that had arrived still run.
     lost: Option<String>,
@@ -87,6 +88,7 @@ impl Connection {
             producers: Producers::default(),
             consumers: Consumers::default(),
             temporaries: Temporaries::default(),
+            listeners: Default::default(),
             transactions: Transactions::default(),
             session,
             lost: None,
@@ -128,6 +130,7 @@ impl Connection {
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
+            Event::Advice(advice) => self.on_advice(broker, &advice),
             Event::Directory(event) => {
                 if let DirectoryEvent::Ordinary { name, is_topic: false, exists: true } = &event {
                     self.extend_wildcards(broker, name);

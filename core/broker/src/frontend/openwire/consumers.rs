@@ -220,9 +220,9 @@ impl Connection {
             self.remove_subscriptions(broker, name, topics)?;
         }
         if !patterns.is_empty() && !info.browser {
-            self.consumers.wildcards.insert(key, Wildcards { patterns, options });
+            self.consumers.wildcards.insert(key, Wildcards { patterns, options: options.clone() });
         }
-        self.subscribe_to_advisories(broker, key, &advisories)
+        self.subscribe_to_advisories(broker, key, &advisories, options.selector)
     }
 
     pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
@@ -320,7 +320,7 @@ impl Connection {
         };
         self.output.send_deferred();
         self.cancel_openings(broker, key);
-        self.temporaries.stop_advising(key);
+        self.stop_advising(broker, key);
         let (last_seen, mut reason) = match departure {
             Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
             Departure::Abrupt(reason) => (-1, reason),

@@ -1,86 +1,27 @@
-//! Creating and deleting destinations, and the advisories by which clients learn of them.
+//! Creating and deleting destinations.
 
+use super::Connection;
 use super::links::Owner;
 use super::members::{self, Member};
-use super::negotiation::broker_id;
-use super::output::Output;
-use super::{Connection, Key};
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
-use crate::links::{Broker, DirectoryEvent, LinkSpec, Operation, Producer, Watch};
+use crate::links::{Broker, LinkSpec, Operation, Producer};
 use crate::mail::LinkRef;
 use packhorse_model::{QueueName, SortedMap, Temporary};
-use packhorse_openwire::{
-    Destination, DestinationInfo, DestinationKind, DestinationOperation, Message, MessageId, ProducerId,
-};
+use packhorse_openwire::{Destination, DestinationInfo, DestinationKind, DestinationOperation};
 use std::sync::Arc;
-
-/// Advisories ignore credit, so a connection that leaves this much of them unread is closed.
-const UNREAD_ADVISORY_BYTES: usize = 64 << 20;
-const ORDINARY: [DestinationKind; 2] = [DestinationKind::Queue, DestinationKind::Topic];
-const TEMPORARY: [DestinationKind; 2] = [DestinationKind::TempQueue, DestinationKind::TempTopic];
 
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
     /// The connection's own, each with the link whose end deletes it.
     owned: SortedMap<Arc<str>, Box<Producer>>,
-    /// The consumers of advisories, and the kinds of destination that each hears of.
-    advised: SortedMap<Key, Vec<DestinationKind>>,
 }
 
 impl Temporaries {
     pub(super) fn attach(&mut self, alias: Arc<str>, link: Box<Producer>) {
         self.owned.insert(alias, link);
     }
-
-    pub(super) fn advises(&self, consumer: Key) -> bool {
-        self.advised.contains_key(&consumer)
-    }
-
-    pub(super) fn stop_advising(&mut self, consumer: Key) {
-        self.advised.remove(&consumer);
-    }
-}
-
-fn advisory_topic(about: DestinationKind) -> Destination<'static> {
-    let name = match about {
-        DestinationKind::Queue => "ActiveMQ.Advisory.Queue",
-        DestinationKind::Topic => "ActiveMQ.Advisory.Topic",
-        DestinationKind::TempQueue => "ActiveMQ.Advisory.TempQueue",
-        DestinationKind::TempTopic => "ActiveMQ.Advisory.TempTopic",
-    };
-    Destination { kind: DestinationKind::Topic, name: name.into() }
-}
-
-fn advise(broker: &Broker<'_>, output: &mut Output, consumer: Key, kinds: &[DestinationKind], event: &DirectoryEvent) {
-    let (kind, name, exists) = match event {
-        DirectoryEvent::Ordinary { name, is_topic, exists } => {
-            (ORDINARY[usize::from(*is_topic)], name.as_str(), *exists)
-        }
-        DirectoryEvent::Temporary { about, exists } => (TEMPORARY[usize::from(about.is_topic)], &*about.alias, *exists),
-    };
-    // A client parses these characters as options or a list, and can lose its connection over them.
-    if !kinds.contains(&kind) || name.contains(['?', ',']) {
-        return;
-    }
-    let change = DestinationInfo {
-        destination: Destination { kind, name: name.into() },
-        operation: if exists { DestinationOperation::Add } else { DestinationOperation::Remove },
-        ..DestinationInfo::default()
-    };
-    // The client's duplicate detection needs producer sequence numbers below 2^31.
-    let (sender, high, low) = (broker_id(broker), output.sequence >> 30, output.sequence % (1 << 30));
-    let producer_id = ProducerId { connection_id: sender.as_str().into(), session_id: -1, value: high };
-    let message = Message {
-        producer_id,
-        message_id: MessageId { producer_id, producer_sequence_id: low + 1, ..MessageId::default() },
-        destination: advisory_topic(kind),
-        jms_type: Some("Advisory".into()),
-        data_structure: Some(change),
-        ..Message::default()
-    };
-    output.dispatch(consumer, Some(message));
 }
 
 /// Returns the broker's name for a reply-to, if that is a temporary destination in any of its forms.
@@ -170,41 +111,6 @@ impl Connection {
     pub(super) fn delete_temporary(&mut self, broker: &mut Broker<'_>, alias: &str) {
         if let Some(link) = self.temporaries.owned.remove(alias) {
             self.close_producer_link(broker, link);
-        }
-    }
-
-    /// Tells a new consumer of advisory `topics` about the destinations that exist.
-    pub(super) fn subscribe_to_advisories(
-        &mut self,
-        broker: &mut Broker<'_>,
-        consumer: Key,
-        topics: &[Member<'_>],
-    ) -> Result<(), Error> {
-        for (watch, kinds) in [(Watch::Ordinary, ORDINARY), (Watch::Temporaries, TEMPORARY)] {
-            for kind in kinds {
-                if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(kind)))) {
-                    self.temporaries.advised.entry(consumer).or_default().push(kind);
-                    for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
-                        advise(broker, &mut self.output, consumer, &[kind], &event);
-                    }
-                }
-            }
-        }
-        self.check_unread_advisories(broker);
-        Ok(())
-    }
-
-    pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, event: &DirectoryEvent) {
-        for (consumer, kinds) in self.temporaries.advised.iter() {
-            advise(broker, &mut self.output, *consumer, kinds, event);
-        }
-        self.check_unread_advisories(broker);
-    }
-
-    fn check_unread_advisories(&mut self, broker: &mut Broker<'_>) {
-        if self.output.excess() > UNREAD_ADVISORY_BYTES {
-            let text = format!("the client has left more than {UNREAD_ADVISORY_BYTES} bytes of advisories unread");
-            self.fail(broker, &Error::new(ErrorKind::Limit, text));
         }
     }
 }

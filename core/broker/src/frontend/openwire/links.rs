@@ -97,6 +97,9 @@ impl Connection {
             let adopt = Operation::AdoptTemporary { name: member.temporary_name(broker), alias: alias.clone() };
             broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, adopt)?;
         }
+        if let Owner::Producer(key) | Owner::Consumer(key) = owner {
+            broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, Operation::NameLink(key.into()))?;
+        }
         let begun = self.session.peer.open_link(broker, link, address.as_deref(), None, spec);
         begun.inspect_err(|_| self.cancel_opening(broker, link.generation))?;
         let tag = for_command.then(|| self.replies.tag());

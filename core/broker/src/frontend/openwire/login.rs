@@ -6,8 +6,8 @@ use super::replies::Expects;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
 use crate::io::Level;
-use crate::links::{Broker, XaMode};
-use crate::mail::Exclusivity;
+use crate::links::{Broker, Operation, XaMode};
+use crate::mail::{Exclusivity, Receipt};
 use crate::session::{Credentials, LoginStep, Notice, Peer};
 use packhorse_openwire::{Command, ConnectionInfo, Text};
 use std::sync::Arc;
@@ -118,7 +118,9 @@ impl Connection {
     /// The user's connection limit applies only now, when a fenced connection no longer counts.
     fn finish_login(&mut self, broker: &mut Broker<'_>) {
         let xa_mode = if self.client.has_reconnected { XaMode::Replaying } else { XaMode::Implicit };
-        if let Err(error) = self.session.admit(broker, xa_mode) {
+        let (Peer { origin, user, .. }, id) = (&self.session.peer, self.output.connection_id.clone());
+        let named = broker.operate(Receipt { link: *origin, tag: 0 }, user, Operation::NameConnection(id));
+        if let Err(error) = named.and_then(|_| self.session.admit(broker, xa_mode)) {
             return self.refuse_login(broker, &error, &error);
         }
         let Peer { user, client_id, address, .. } = &self.session.peer;

@@ -2,7 +2,7 @@
 
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, check_not_service, virtual_topic_of};
+use crate::links::{Broker, ServiceName, check_not_service, virtual_topic_of};
 use crate::mail::MAX_MEMBERS;
 use packhorse_model::{Pattern, QueueName};
 use packhorse_openwire::{Destination, DestinationKind};
@@ -107,7 +107,7 @@ impl<'a> Member<'a> {
 
     /// As [`Member::address`], for a destination to send to or to create.
     pub(super) fn target(&self, broker: &Broker<'_>) -> Result<String, Error> {
-        if self.has_wildcards() {
+        if self.has_wildcards() && ServiceName::parse(&self.name).is_none() {
             check_not_service(&self.name)?;
             let text = format!("{:?} has a wildcard, which only a consumer may use", crate::frontend::clip(&self.name));
             return Err(Error::new(ErrorKind::NotFound, text));

@@ -4,6 +4,7 @@
 //! input waits while a login, a link or a transaction is being opened. It never waits for a confirm or for a full queue.
 
 mod acks;
+mod advisories;
 mod connection;
 mod consumers;
 mod deferred;
@@ -61,5 +62,17 @@ impl From<ConsumerId<'_>> for Key {
 impl From<ProducerId<'_>> for Key {
     fn from(id: ProducerId<'_>) -> Key {
         Key { session: id.session_id, value: id.value }
+    }
+}
+
+impl From<Key> for crate::mail::ConsumerKey {
+    fn from(key: Key) -> Self {
+        (key.session.cast_unsigned(), key.value.cast_unsigned())
+    }
+}
+
+impl From<crate::mail::ConsumerKey> for Key {
+    fn from((session, value): crate::mail::ConsumerKey) -> Key {
+        Key { session: session.cast_signed(), value: value.cast_signed() }
     }
 }

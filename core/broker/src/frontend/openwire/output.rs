@@ -4,6 +4,7 @@ use super::Key;
 use super::deferred::Deferred;
 use super::probe::Probe;
 use crate::content::openwire::{Scratch, Strings};
+use crate::content::schedule::REPEAT_TOO_LARGE;
 use crate::error::{Error, ErrorKind};
 use crate::session::{self, Piece};
 use packhorse_model::DuplicateId;
@@ -68,10 +69,15 @@ impl Output {
 
     #[inline]
     pub(super) fn send_frame(&mut self, frame: &Frame<'_>) {
+        self.write(|out| frame.encode(out));
+    }
+
+    #[inline]
+    fn write(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         let was_full = self.is_full();
         let bytes = self.buffer.next_frame();
         let start = bytes.len();
-        frame.encode(bytes);
+        encode(bytes);
         if was_full {
             self.excess += bytes.len() - start;
         }
@@ -83,6 +89,14 @@ impl Output {
         let connection_id = self.connection_id.clone();
         let command = self.number(to.consumer_id(&connection_id), message);
         self.send(command);
+    }
+
+    /// As [`Output::dispatch`], for an advisory about `subject`.
+    pub(super) fn advise(&mut self, to: Key, message: Message<'_>, subject: Command<'_>) {
+        self.send_deferred();
+        let connection_id = self.connection_id.clone();
+        let command = self.number(to.consumer_id(&connection_id), Some(message));
+        self.write(|out| command.encode_advisory(subject, out));
     }
 
     /// As [`Output::dispatch`], for a message whose content of `length` bytes follows in chunks.
@@ -147,6 +161,10 @@ impl Output {
             ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => "ResourceAllocationException",
             ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => {
                 "TransactionRolledBackException"
+            }
+            // Applications compare the whole text with Classic's. The log has the limit and the value.
+            ErrorKind::Invalid if error.text.starts_with(REPEAT_TOO_LARGE) => {
+                return self.jms_error(command, "MessageFormatException", REPEAT_TOO_LARGE);
             }
             _ => "JMSException",
         };

@@ -48,7 +48,7 @@ impl Connection {
     fn advance_login(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) -> Result<(), Error> {
         let session = &mut self.channel.session;
         match step {
-            Ok(LoginStep::Accepted(..)) => session.admit(broker, XaMode::Explicit)?,
+            Ok(LoginStep::Accepted(..)) => {}
             Ok(_) => return Ok(()),
             Err(error) if error.kind == ErrorKind::Limit => return Err(error),
             Err(_) if self.handshake.tries_unescaped => return self.authenticate(broker, false),
@@ -65,6 +65,7 @@ impl Connection {
         let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
+        session.admit(broker, XaMode::Explicit)?;
         match chosen {
             Some(client_id) => session.claim_client_id(broker, client_id, Some(Exclusivity::RefuseNew)),
             None => self.accept(broker),

@@ -5,7 +5,9 @@
 
 use super::{Backlogged, Plan, Producer, Publish, Published};
 use crate::content::MessageFields;
+use crate::content::schedule::Schedule;
 use crate::error::{Error, ErrorKind};
+use crate::links::agent::{Job, parse_request};
 use crate::links::relay::{Addressee, Recipient};
 use crate::links::tallies::CREDIT_TAG;
 use crate::links::{Broker, TxnWork};
@@ -97,6 +99,7 @@ impl Broker<'_> {
         match to {
             Addressee::One(to) => Vec::from_iter(self.address_of(to)),
             Addressee::Several(addresses) => addresses.clone(),
+            Addressee::Service(_) => Vec::new(),
         }
     }
 
@@ -114,8 +117,20 @@ impl Broker<'_> {
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
+        if let Some(schedule) = Schedule::repeating(&message.head, from.fields_of(message), self.cx.now.wall_ms)
+            && let sources = self.addresses_of(&to)
+            && !sources.is_empty()
+        {
+            let job = Job::new(self.cx, &from.user, &sources, schedule, message)?;
+            let (head, content) = job.entry(self.cx);
+            (message.head, message.payload) = (head, Payload::Shared(content.into()));
+            return self.plan_copies(from, &sources, vec![Job::queue()], message);
+        }
         let rules = self.topology.forwarding();
         let sources = match to {
+            Addressee::Service(address) => {
+                return Ok(Plan::Request(Some(parse_request(self, &from.user, &address, message)?.into())));
+            }
             Addressee::One(to) if self.address_of(&to).is_none_or(|it| rules.of(&it).next().is_none()) => {
                 return Ok(Plan::Direct(to));
             }

@@ -4,7 +4,7 @@ use super::publishers::Messages;
 use super::{Place, Source, Target, TopicsMut};
 use crate::content::{Location, MessageFields, topic_annotation};
 use crate::context::Context;
-use crate::mail::{ClientKey, Message, Payload};
+use crate::mail::{AdvisoryKind, ClientKey, Message, Payload};
 use crate::publish::RemoteCopy;
 use crate::queues::publish::enqueue;
 use packhorse_lane::wire::Audience;
@@ -77,6 +77,9 @@ impl TopicsMut<'_> {
         }
         source.published += 1;
         if !is_routed {
+            if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.audience.is_none() {
+                cx.advise_no_consumer(&self.driver.slots[slot], message.head, message.payload.bytes());
+            }
             source.unrouted += 1;
             source.unreported += 1;
             self.driver.slots.wake(slot);

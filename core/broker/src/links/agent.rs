@@ -1,0 +1,144 @@
+//! The broker's own client. On the registry it runs repeating schedules, answers the requests of ActiveMQ Classic's
+//! clients, and distributes advisories. On other shards it only reports to the registry.
+
+mod advisories;
+mod job;
+mod job_search;
+mod node_feeds;
+mod requests;
+mod scheduler;
+mod statistics;
+
+pub(super) use job::Job;
+pub(super) use requests::parse_request;
+
+use super::{Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
+use crate::content::classic::Stamp;
+use crate::error::Error;
+use crate::mail::{
+    AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal, ProducerSignal, REGISTRY,
+    Service, ServiceEvent, TxnHandle,
+};
+use crate::topology::Route;
+use advisories::Advisories;
+use packhorse_model::Head;
+use requests::Requests;
+use scheduler::Scheduler;
+
+const SCHEDULER_LINK: LinkRef = LinkRef { shard: REGISTRY, slot: u32::MAX, connection: AGENT, link: 0, generation: 1 };
+const REPLY_LINK: LinkRef = LinkRef { generation: 2, ..SCHEDULER_LINK };
+/// Requests run one command at a time, under this id. Advisories use the others.
+const REQUEST_COMMAND: u64 = AGENT_COMMANDS.start;
+
+#[derive(Default)]
+pub(crate) struct Agent {
+    scheduler: Scheduler,
+    requests: Requests,
+    advisories: Advisories,
+}
+
+impl Agent {
+    pub(crate) fn on_mail(&mut self, broker: &mut Broker<'_>, mail: AgentMail) {
+        match mail {
+            AgentMail::Start => self.scheduler.start(broker),
+            AgentMail::Subscribed(queue, consumer) => self.scheduler.on_subscribed(broker, queue, consumer),
+            AgentMail::Request(link, request) => self.requests.call_nodes(broker, link, request),
+            AgentMail::Inventory(inventory) => self.requests.on_inventory(broker, inventory),
+            AgentMail::CommandReply(REQUEST_COMMAND, reply) => self.requests.on_reply(broker, reply),
+            AgentMail::CommandReply(id, reply) => self.advisories.on_read(broker, id, reply),
+            AgentMail::Watch(origin, watcher, new) => self.advisories.watch(broker, origin, watcher, new),
+            AgentMail::Interest(interest) => {
+                if std::mem::replace(&mut broker.cx.advisories, interest).period != interest.period {
+                    let all = broker.links.presence.all().collect();
+                    broker.cx.outbox.send(REGISTRY, AgentMail::Events(interest.period, all, true).into());
+                }
+            }
+            AgentMail::Events(period, events, is_all) => self.advisories.on_events(broker, period, events, is_all),
+            AgentMail::Unread(advisory, queue, sequence) => self.advisories.read(broker, advisory, queue, sequence),
+        }
+        self.requests.advance(broker, &mut self.scheduler);
+    }
+
+    pub(crate) fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
+        match answer {
+            _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
+            // The requester may have left.
+            Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
+            _ => {}
+        }
+        self.requests.advance(broker, &mut self.scheduler);
+    }
+
+    pub(crate) fn serve(&mut self, broker: &mut Broker<'_>, service: Service, event: ServiceEvent) {
+        if service == Service::Advisories {
+            return self.advisories.serve(broker, event);
+        }
+        self.requests.serve(broker, event);
+        self.requests.advance(broker, &mut self.scheduler);
+    }
+
+    pub(crate) fn stop(&mut self, broker: &mut Broker<'_>) {
+        self.scheduler.stop(broker);
+        self.requests.stop(broker);
+    }
+
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("service requests", self.requests.len()), ("advisory watchers", self.advisories.len())]
+    }
+}
+
+/// A producer of the agent. Whoever asks for a message has been checked for the right to send it.
+struct Sender {
+    producer: Producer,
+    txns: TxnWork,
+    sent: u64,
+}
+
+impl Sender {
+    fn new(link: LinkRef) -> Sender {
+        let spec = ProducerSpec { numbering: None, bridges: false };
+        let mut producer = Producer::new(link, Principal::System, ClientKey::NONE, Route::NONE, spec);
+        producer.waive_credit();
+        Sender { producer, txns: TxnWork::default(), sent: 0 }
+    }
+
+    /// Publishes a message that has been addressed.
+    fn send(
+        &mut self,
+        broker: &mut Broker<'_>,
+        (head, content): (Head, Vec<u8>),
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Error> {
+        let payload = Payload::Slice(&content);
+        let message = Publish { head, payload, confirm: None, identity: None, txn, pacing: Pacing::Refusable };
+        check(broker.publish(&mut self.producer, &mut self.txns, message))
+    }
+
+    /// Sends the message that `write` returns, unless the requester's address is gone or full.
+    fn reply(&mut self, broker: &mut Broker<'_>, to: &str, write: impl FnOnce(Stamp<'_>) -> Option<(Head, Vec<u8>)>) {
+        self.sent += 1;
+        let sender = &format!("ID:packhorse-{:x}", broker.cx.incarnation);
+        let stamp =
+            Stamp { sender, number: self.sent, broker_ms: broker.cx.broker_ms(), wall_ms: broker.cx.now.wall_ms };
+        if let Some(message) = write(stamp)
+            && broker.check_message(&mut self.producer, Some((to, Some(false))), || None).is_ok()
+        {
+            drop(self.send(broker, message, None));
+        }
+    }
+
+    /// Publishes what has waited for a signal. Returns the first refusal.
+    fn resume(&mut self, broker: &mut Broker<'_>, signal: ProducerSignal) -> Result<(), Error> {
+        broker.on_signal(&mut self.producer, &self.txns, signal, 0);
+        let results = std::iter::from_fn(|| broker.publish_backlog(&mut self.producer, &mut self.txns));
+        Vec::from_iter(results).into_iter().try_for_each(|resumed| check(resumed.result))
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.producer.producer_state().has_backlog
+    }
+}
+
+fn check(result: Published) -> Result<(), Error> {
+    if let Published::Refused(error) = result { Err(error) } else { Ok(()) }
+}

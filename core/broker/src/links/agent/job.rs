@@ -1,0 +1,113 @@
+//! A repeating schedule and its progress. It is stored as a delayed message of [`SCHEDULER_QUEUE`] that is due with
+//! the next delivery (`docs/formats/schedules.md`).
+
+use crate::content::amqp10::opaque_head;
+use crate::content::classic::{Purpose, Stamp, copy_scheduled, envelope, open_envelope};
+use crate::content::schedule::{JOB_ID, Schedule};
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::links::{LARGE_FROM_BYTES, Publish};
+use crate::mail::Principal;
+use bytes::Bytes;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, Head, QueueName, SCHEDULER_QUEUE};
+use std::sync::Arc;
+
+/// What the ids of jobs begin with.
+pub(super) const ID_PREFIX: &str = "ID:packhorse-job-";
+/// The job must not become a large message.
+pub(super) const MAX_CONTENT_BYTES: usize = LARGE_FROM_BYTES - (64 << 10);
+
+packhorse_lane::wire_struct! {
+    pub(in crate::links) struct Job {
+        pub(super) id: String,
+        pub(super) owner: Option<String>,
+        pub(super) destinations: Vec<String>,
+        schedule: Schedule,
+        ttl_ms: u64,
+        /// The deliveries so far.
+        delivered: u64,
+        /// The time of the next one, in milliseconds since 1970.
+        due_ms: u64,
+        pub(super) head: Head,
+        pub(super) content: Bytes,
+    }
+}
+
+impl Job {
+    pub(in crate::links) fn queue() -> Address {
+        Address::Queue(QueueName::new(SCHEDULER_QUEUE).expect("the name is valid"))
+    }
+
+    pub(in crate::links) fn new(
+        cx: &mut Context,
+        user: &Principal,
+        to: &[Address],
+        schedule: Schedule,
+        message: &Publish<'_>,
+    ) -> Result<Job, Error> {
+        let Some(content) = message.payload.bytes().filter(|bytes| bytes.len() <= MAX_CONTENT_BYTES) else {
+            let length = message.payload.length();
+            let text = format!(
+                "a message with a repeating schedule must have at most {MAX_CONTENT_BYTES} bytes, got {length}"
+            );
+            return Err(Error::new(ErrorKind::Invalid, text));
+        };
+        Ok(Job {
+            id: format!("{ID_PREFIX}{:016x}{:016x}", cx.random(), cx.random()),
+            owner: user.user().map(Arc::to_string),
+            destinations: to.iter().map(Address::qualified).collect(),
+            ttl_ms: message.head.expires_ms().map_or(0, |at_ms| at_ms.saturating_sub(cx.broker_ms()).max(1)),
+            delivered: 0,
+            due_ms: schedule.next_series_ms(cx.wall_ms()).unwrap_or(cx.wall_ms()) + schedule.delay_ms,
+            schedule,
+            head: message.head,
+            content: Bytes::copy_from_slice(content),
+        })
+    }
+
+    pub(super) fn read(content: &[u8]) -> Option<Job> {
+        Job::get(&mut open_envelope(content)?).ok().filter(|job| !job.destinations.is_empty())
+    }
+
+    /// Returns the message that stores the job. It is persistent even if the deliveries are not.
+    pub(in crate::links) fn entry(&self, cx: &Context) -> (Head, Vec<u8>) {
+        let mut head = opaque_head(0, true, cx.broker_ms());
+        head.delay_by(self.due_ms.saturating_sub(cx.wall_ms()));
+        (head, envelope(&[(JOB_ID, &self.id), ("destination", &self.destinations[0])], &self.encode()))
+    }
+
+    /// Returns the message that is due.
+    pub(super) fn delivery(&self, cx: &Context) -> Option<(Head, Vec<u8>)> {
+        let stamp =
+            Stamp { sender: &self.id, number: self.delivered, broker_ms: cx.broker_ms(), wall_ms: cx.now.wall_ms };
+        copy_scheduled(&self.head, &self.content, &self.id, stamp, Purpose::Delivery { ttl_ms: self.ttl_ms })
+    }
+
+    /// Returns the job after that delivery, unless it was the last. A late series keeps its period instead of catching
+    /// up, and the times of a cron entry that have passed are skipped.
+    pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
+        let (Schedule { delay_ms, period_ms, repeat, .. }, delivered) =
+            (self.schedule.clone(), self.delivered.wrapping_add(1));
+        let due_ms = if repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1) {
+            let is_on_time = now_ms.checked_sub(self.due_ms).is_some_and(|late_ms| late_ms < period_ms);
+            period_ms.saturating_add(if is_on_time { self.due_ms } else { now_ms })
+        } else {
+            self.schedule.next_series_ms(now_ms.max(self.due_ms).saturating_sub(delay_ms))?.saturating_add(delay_ms)
+        };
+        Some(Job { delivered, due_ms, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_stored_format_still_opens() {
+        let job = Job::read(include_bytes!("../../../tests/fixtures/schedule-1.bin")).unwrap();
+        assert_eq!((&job.destinations[..], job.delivered, job.ttl_ms), (&["queue://q".into()][..], 0, 0));
+        assert_eq!(job.schedule, Schedule { delay_ms: 1, period_ms: 2, repeat: 3, cron: Some("0 6 1 1 *".into()) });
+        assert!(job.head.persistent() && job.content.ends_with(b"body"));
+    }
+}

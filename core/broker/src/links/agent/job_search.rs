@@ -1,0 +1,167 @@
+//! Browses or removes the scheduled messages of one node: the jobs, and the messages with a single delay, which wait in
+//! their own queues and topics.
+
+use super::job::{ID_PREFIX, MAX_CONTENT_BYTES};
+use super::{Job, REQUEST_COMMAND, Sender};
+use crate::command::{Command, MessageCommand, MessageReply, MessageReport, RefusalKind, Removal, Reply, Scan, Slice};
+use crate::content::classic::{Purpose, copy_scheduled, states_delay};
+use crate::content::stomp::Target;
+use crate::content::{FIELDS_BYTES, fields_length};
+use crate::links::Broker;
+use crate::mail::{CommandStep, Inventory, Principal, Query, hex};
+use packhorse_access::Right;
+use packhorse_model::{Address, QueueId, QueueKind, SCHEDULER_QUEUE, Sequence};
+use packhorse_queue::entry::State;
+
+/// The id of a message with a single delay is this, its node, queue, sequence number and due time.
+const DELAY_PREFIX: &str = "ID:packhorse-delay-";
+
+/// Lists the queues and topics of this shard that the request may concern.
+pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
+    let (ids, id) = (broker.queues.iter().map(|queue| queue.id()), wanted_id(&inventory.query));
+    let ids = match id.and_then(position) {
+        Some((queue, _)) => vec![queue],
+        None if id.is_some_and(|id| id.starts_with(ID_PREFIX)) => Vec::from_iter(broker.topology.id_of(&Job::queue())),
+        None => {
+            ids.filter(|id| matches!(id.kind(), QueueKind::Queue | QueueKind::Topic) && !id.is_transient()).collect()
+        }
+    };
+    for queue in ids.into_iter().filter_map(|id| broker.queues.get(id)) {
+        if queue.name().as_str() == SCHEDULER_QUEUE
+            || queue.occupancy().0 > queue.ready() && queue.stats().scheduled > 0
+        {
+            inventory.scheduled.extend(broker.topology.address_of(queue.id()).map(|address| (queue.id(), address)));
+        }
+    }
+}
+
+fn wanted_id(query: &Query) -> Option<&str> {
+    if let Query::RemoveJobs { id, .. } = query { id.as_deref() } else { None }
+}
+
+fn position(id: &str) -> Option<(QueueId, Sequence)> {
+    let mut numbers = id.strip_prefix(DELAY_PREFIX)?.split('-').skip(1).map(|text| text.parse().ok());
+    Some((QueueId(numbers.next()??), numbers.next()??))
+}
+
+pub(super) struct JobSearch {
+    /// The last of its queues is being searched.
+    inventory: Inventory,
+    reply_to: String,
+    /// What remains of that queue, once its search has begun.
+    rest: Option<(Sequence, Sequence)>,
+    pub(super) is_waiting: bool,
+    pub(super) failure: Option<String>,
+}
+
+impl JobSearch {
+    pub(super) fn new(inventory: Inventory, reply_to: String) -> JobSearch {
+        JobSearch { inventory, reply_to, rest: None, is_waiting: false, failure: None }
+    }
+
+    /// Returns whether the queue of jobs is next, or `None` if the search is over.
+    pub(super) fn next_queue(&mut self) -> Option<bool> {
+        if self.rest.take_if(|(from, below)| from >= below).is_some() {
+            self.inventory.scheduled.pop();
+        }
+        Some(self.inventory.scheduled.last()?.1 == Job::queue())
+    }
+
+    pub(super) fn scan(&mut self, broker: &mut Broker<'_>, of_jobs: bool) {
+        let only = wanted_id(&self.inventory.query).and_then(position).map(|(_, at)| (at, at.saturating_add(1)));
+        let (from, below) = *self.rest.get_or_insert(only.unwrap_or((0, Sequence::MAX)));
+        let states = if of_jobs { Vec::new() } else { vec![State::Scheduled] };
+        self.run(
+            broker,
+            MessageCommand::Scan(Scan { from, below, states, content_bytes: FIELDS_BYTES.into(), ..Scan::default() }),
+        );
+    }
+
+    fn run(&mut self, broker: &mut Broker<'_>, command: MessageCommand) {
+        let (_, address) = self.inventory.scheduled.last().expect("a queue is being searched");
+        self.is_waiting = true;
+        broker
+            .cx
+            .outbox
+            .post(CommandStep::Run(Command::Messages { queue: address.qualified(), command }).of(REQUEST_COMMAND));
+    }
+
+    pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, replies: &mut Sender, reply: Reply) {
+        self.is_waiting = false;
+        match reply {
+            Reply::Messages(MessageReply::Slice(slice)) => {
+                let Slice { queue, messages, next, end, .. } = *slice;
+                self.rest = self.rest.map(|(_, below)| (next.unwrap_or(below), below.min(end)));
+                let sequences = Vec::from_iter(messages.into_iter().filter_map(|it| self.examine(broker, replies, it)));
+                if !sequences.is_empty() {
+                    self.run(broker, MessageCommand::Remove { queue: queue.id, sequences, removal: Removal::Delete });
+                }
+            }
+            Reply::Refused(refusal) => {
+                self.rest = Some((0, 0));
+                self.failure =
+                    self.failure.take().or((refusal.kind != RefusalKind::NotFound).then_some(refusal.detail));
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends a message to the browsing client, or returns its sequence number if it is to be removed.
+    fn examine(
+        &mut self,
+        broker: &mut Broker<'_>,
+        replies: &mut Sender,
+        mut message: MessageReport,
+    ) -> Option<Sequence> {
+        let Inventory { query, user, scheduled, .. } = &self.inventory;
+        let (Query::BrowseJobs { due } | Query::RemoveJobs { due, .. }) = query else { return None };
+        let ((queue, address), content) = (scheduled.last()?, message.content.as_ref()?);
+        (due.0..=due.1).contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0))).then_some(())?;
+        let (id, owner, destinations) = if *address == Job::queue() {
+            let job = Job::read(content)?;
+            (message.head, message.bytes, message.content) = (job.head, job.content.len() as u64, Some(job.content));
+            (job.id, job.owner, job.destinations)
+        } else if message.deliveries == 0 && message.due_in_ms.is_some() && states_delay(&message.head, content) {
+            let node = hex(broker.cx.storage.broker_id());
+            (
+                format!("{DELAY_PREFIX}{node}-{queue}-{}-{}", message.sequence, message.head.arrived_ms),
+                None,
+                vec![address.qualified()],
+            )
+        } else {
+            return None;
+        };
+        let (wanted, removes) = (wanted_id(query), matches!(query, Query::RemoveJobs { .. }));
+        if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted)) {
+            return None;
+        }
+        let is_own = owner.is_some() && owner.as_deref() == user.user().map(|name| &**name);
+        if !is_own && !destinations.iter().all(|address| is_allowed(broker, user, address, removes)) {
+            if wanted.is_some() {
+                self.failure =
+                    Some(format!("user {:?} lacks the manage permission on the job's destination", user.name()));
+            }
+            return None;
+        }
+        if !removes {
+            let content = message.content?;
+            let content =
+                if content.len() <= MAX_CONTENT_BYTES { &content } else { &content[..fields_length(&content)?] };
+            let purpose = Purpose::Browse(Target::parse(&destinations[0], false));
+            replies.reply(broker, &self.reply_to, |stamp| copy_scheduled(&message.head, content, &id, stamp, purpose));
+        }
+        removes.then_some(message.sequence)
+    }
+}
+
+/// A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
+fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &str, removes: bool) -> bool {
+    let Ok(address) = Address::parse(address) else { return false };
+    let has = |right| broker.cx.access.rights(user, address.name().as_str()).contains(right);
+    super::statistics::is_visible(broker, user, address.name().as_str())
+        && if removes {
+            has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)
+        } else {
+            has(Right::Browse)
+        }
+}

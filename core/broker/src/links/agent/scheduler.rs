@@ -1,0 +1,191 @@
+//! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its successor, so each
+//! delivery happens exactly once whatever crashes.
+
+use super::{Job, SCHEDULER_LINK, Sender};
+use crate::error::{Error, ErrorKind, Throttle};
+use crate::links::relay::Addressee;
+use crate::links::{Broker, RETURN_SEEN};
+use crate::mail::{
+    Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription, TxnHandle,
+};
+use packhorse_model::{Address, Content, Outcome, QueueId};
+use packhorse_queue::{ConsumerId, DeliveryKey};
+use packhorse_txn::{Cause, Part};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Gate {
+    Open,
+    Halting,
+    Halted,
+}
+
+struct Firing {
+    queue: QueueId,
+    key: DeliveryKey,
+    /// `None` once the commit is requested.
+    txn: Option<TxnHandle>,
+    has_failed: bool,
+}
+
+pub(super) struct Scheduler {
+    /// The queue of jobs, and the consumer once that is attached.
+    source: Option<(QueueId, Option<ConsumerId>)>,
+    received: u64,
+    gate: Gate,
+    is_stopped: bool,
+    firing: Option<Firing>,
+    sender: Sender,
+    logged: Throttle,
+}
+
+impl Default for Scheduler {
+    fn default() -> Scheduler {
+        let (sender, logged) = (Sender::new(SCHEDULER_LINK), Throttle::default());
+        Scheduler { source: None, received: 0, gate: Gate::Open, is_stopped: false, firing: None, sender, logged }
+    }
+}
+
+impl Scheduler {
+    pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
+        if let Some(queue) = broker.topology.directory().by_address(&Job::queue()).map(|queue| queue.id)
+            && self.source.is_none_or(|(current, _)| current != queue)
+            && broker.cx.shard() == REGISTRY
+        {
+            self.source = Some((queue, None));
+            let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
+            broker.request(queue, Request::Subscribe { from: SCHEDULER_LINK, subscription, options: Box::default() });
+        }
+    }
+
+    pub(super) fn on_subscribed(&mut self, broker: &mut Broker<'_>, queue: QueueId, consumer: ConsumerId) {
+        (self.source, self.received) = (Some((queue, Some(consumer))), 0);
+        self.ask_for_next(broker);
+    }
+
+    pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {
+        self.is_stopped = true;
+        self.ask_for_next(broker);
+    }
+
+    fn ask_for_next(&mut self, broker: &mut Broker<'_>) {
+        let (Some((queue, Some(consumer))), None) = (self.source, &self.firing) else { return };
+        if self.is_stopped {
+            self.source = Some((queue, None));
+            broker.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Shutdown });
+        } else if self.gate == Gate::Open {
+            broker.request(queue, Request::Credit { consumer, limit: self.received + 1, further: 0, drain: false });
+        }
+    }
+
+    /// Takes no further job until [`Scheduler::resume`]. Returns whether all jobs are in their queue.
+    pub(super) fn halt(&mut self, broker: &mut Broker<'_>) -> bool {
+        match (self.gate, self.source) {
+            (Gate::Open, Some((queue, Some(consumer)))) => {
+                self.gate = Gate::Halting;
+                broker.request(queue, Request::Halt { consumer, answer_to: SCHEDULER_LINK });
+            }
+            (Gate::Open, _) => self.gate = Gate::Halted,
+            _ => {}
+        }
+        self.gate == Gate::Halted && self.firing.is_none()
+    }
+
+    pub(super) fn resume(&mut self, broker: &mut Broker<'_>) {
+        if self.gate == Gate::Halted {
+            self.gate = Gate::Open;
+            self.ask_for_next(broker);
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
+        let result = match answer {
+            Answer::Deliver(deliver) if let (Some((queue, _)), false) = (self.source, self.is_stopped) => {
+                self.received += 1;
+                self.fire(broker, queue, &deliver)
+            }
+            Answer::Producer(ProducerSignal::Committed(error)) => {
+                self.firing = None;
+                error.map_or(Ok(()), |error| Err(*error))
+            }
+            Answer::Producer(signal) => self.sender.resume(broker, signal),
+            Answer::Halted => return self.gate = Gate::Halted,
+            _ => return,
+        };
+        if let Err(error) = result {
+            self.firing.iter_mut().for_each(|firing| firing.has_failed = true);
+            if self.logged.admit(error.kind, broker.mono_ms()) {
+                broker.cx.outbox.warn(format!("a scheduled message is due and will be tried again: {}", error.text));
+            }
+        }
+        self.commit_when_sent(broker);
+        self.ask_for_next(broker);
+    }
+
+    fn fire(&mut self, broker: &mut Broker<'_>, queue: QueueId, deliver: &Deliver) -> Result<(), Error> {
+        let key = deliver.key;
+        let settle =
+            |broker: &mut Broker<'_>, outcome| broker.request(queue, Request::Settle { key, outcome, receipt: None });
+        let job = match deliver.content {
+            // A dead letter can arrive without anybody's right to this queue.
+            _ if deliver.overlay.as_ref().is_some_and(|overlay| overlay.dead_letter.is_some()) => None,
+            Content::Body(place) => Job::read(deliver.body.as_deref().unwrap_or_else(|| broker.body(place))),
+            Content::Large { .. } => None,
+        };
+        let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job))) else {
+            settle(broker, Outcome::Reject { detail: "the message is not a schedule".into() });
+            return Ok(());
+        };
+        job.destinations.retain(|address| !has_ended(broker, address));
+        if job.destinations.is_empty() {
+            settle(broker, Outcome::Acknowledge);
+            return Ok(());
+        }
+        let txn = Some(
+            broker
+                .begin_own(&mut self.sender.txns, "packhorse.scheduler")
+                .inspect_err(|_| settle(broker, RETURN_SEEN))?,
+        );
+        self.firing = Some(Firing { queue, key, txn, has_failed: false });
+        let producer = &mut self.sender.producer;
+        producer.user = Principal::System;
+        broker.address_composite(producer, &job.destinations)?;
+        // A missing destination counts against the owner's limit.
+        producer.user =
+            job.owner.as_ref().and_then(|name| broker.cx.access.principal(name)).unwrap_or(Principal::System);
+        self.sender.send(broker, message, txn)?;
+        let Some(next) = job.successor(broker.cx.wall_ms()) else { return Ok(()) };
+        self.sender
+            .producer
+            .relay
+            .iter_mut()
+            .for_each(|relay| relay.next = Some(Addressee::Several(vec![Job::queue()])));
+        self.sender.send(broker, next.entry(broker.cx), txn)
+    }
+
+    fn commit_when_sent(&mut self, broker: &mut Broker<'_>) {
+        let Some(Firing { queue, key, txn, has_failed }) = self.firing.as_mut().filter(|_| !self.sender.has_backlog())
+        else {
+            return;
+        };
+        let Some((handle, (txn, control))) = txn.take().and_then(|it| Some((it, self.sender.txns.get(it)?))) else {
+            return;
+        };
+        let (queue, key, part) = (*queue, *key, Part { removes: 1, ..Part::default() });
+        if *has_failed || broker.transactions.add_work(broker.cx, broker.queues, txn, control, queue, part).is_err() {
+            self.sender.txns.fail_txn(broker, handle, Cause::OperationFailed);
+            broker.request(queue, Request::Settle { key, outcome: RETURN_SEEN, receipt: None });
+        } else {
+            broker.queues.stage_accept(broker.cx, queue, txn, &[key]);
+        }
+        broker.commit_own(&mut self.sender.txns, handle, SCHEDULER_LINK);
+    }
+}
+
+/// Returns whether an address is a temporary destination that is gone.
+fn has_ended(broker: &Broker<'_>, address: &str) -> bool {
+    Address::parse(address).is_ok_and(|address| address.name().is_temporary())
+        && broker
+            .addresses()
+            .find_recipient(&Principal::System, address, false)
+            .is_err_and(|it| it.kind == ErrorKind::NotFound)
+}

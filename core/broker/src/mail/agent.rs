@@ -1,0 +1,197 @@
+//! Messages for the agent, which runs schedules, answers requests and distributes advisories on the registry.
+
+use super::{Body, LinkRef, Principal};
+use crate::command::Reply;
+use bytes::Bytes;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{Address, ConnectionId, Head, Pattern, QueueId, QueueName, SortedMap};
+use packhorse_queue::ConsumerId;
+use std::sync::Arc;
+
+/// The connection that the agent's links belong to.
+pub(crate) const AGENT: ConnectionId = ConnectionId(u64::MAX - 3);
+/// The ids of the commands that the agent runs itself.
+pub(crate) const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
+
+#[derive(Debug)]
+pub(crate) enum AgentMail {
+    /// The queue of schedules may exist.
+    Start,
+    Subscribed(QueueId, ConsumerId),
+    /// A producer waits for `LinksMail::Served`.
+    Request(LinkRef, ServiceRequest),
+    /// It visits each shard in turn, and then the registry again.
+    Inventory(Inventory),
+    CommandReply(u64, Reply),
+    /// A connection's consumers want these advisory topics. The third field has those of a new consumer.
+    Watch(LinkRef, Watcher, Option<(ConsumerKey, Vec<Pattern>)>),
+    /// To every shard: what to report from now on.
+    Interest(Interest),
+    /// What a shard reports in the given period of interest. With `true`, all of its connections and links.
+    Events(u64, Vec<Advisory>, bool),
+    /// An advisory whose message is not in memory, and the queue and sequence number under which it can be read.
+    Unread(Advisory, QueueId, u64),
+}
+
+impl From<AgentMail> for Body {
+    fn from(mail: AgentMail) -> Body {
+        Body::Agent(Box::new(mail))
+    }
+}
+
+wire_enum! {
+    /// Times are inclusive ranges of milliseconds since 1970.
+    pub(crate) enum Query {
+        1 => BrowseJobs { due: (u64, u64) },
+        2 => RemoveJobs { due: (u64, u64), id: Option<String> },
+        3 => Broker,
+        4 => Destinations { pattern: QueueName, is_topic: bool, marks_end: bool },
+        5 => Subscriptions,
+    }
+}
+
+wire_struct! {
+    pub(crate) struct ServiceRequest {
+        pub(crate) query: Query,
+        /// See [`Principal::for_other_node`].
+        pub(crate) user: Option<String>,
+        pub(crate) reply_to: String,
+        pub(crate) correlation_id: Option<String>,
+    }
+}
+
+/// The text entries of a statistics message, which identify it, and its numbers.
+pub(crate) type Row = (Vec<(String, String)>, Vec<u64>);
+
+/// What the shards know for a request.
+#[derive(Debug)]
+pub(crate) struct Inventory {
+    pub(crate) query: Query,
+    pub(crate) user: Principal,
+    /// The visits so far.
+    pub(crate) visited: u16,
+    /// The queues and topics that may have scheduled messages.
+    pub(crate) scheduled: Vec<(QueueId, Address)>,
+    pub(crate) rows: SortedMap<Vec<(String, String)>, Vec<u64>>,
+}
+
+/// The session and the number by which an OpenWire client knows a consumer or a producer.
+pub(crate) type ConsumerKey = (u64, u64);
+
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    pub(crate) user: Principal,
+    pub(crate) topics: Vec<Pattern>,
+}
+
+/// The kinds of advisories that anybody wants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Interest {
+    /// One bit for each [`AdvisoryKind`].
+    pub(crate) kinds: u8,
+    /// Counts the times that `kinds` has stopped being 0.
+    pub(crate) period: u64,
+}
+
+impl Interest {
+    #[inline]
+    pub(crate) fn includes(self, kind: AdvisoryKind) -> bool {
+        self.kinds & kind.bit() != 0
+    }
+}
+
+wire_enum! {
+    #[derive(Copy, Default, PartialOrd, Ord)]
+    pub(crate) enum AdvisoryKind {
+        #[default]
+        0 => Connection,
+        1 => Producer,
+        2 => Consumer,
+        3 => Expired,
+        4 => DeadLetter,
+        5 => NoConsumer,
+    }
+}
+
+impl AdvisoryKind {
+    /// Each kind with the segment that follows `ActiveMQ.Advisory` in its topics.
+    pub(crate) const ALL: [(AdvisoryKind, &str); 6] = [
+        (AdvisoryKind::Connection, "Connection"),
+        (AdvisoryKind::Producer, "Producer"),
+        (AdvisoryKind::Consumer, "Consumer"),
+        (AdvisoryKind::Expired, "Expired"),
+        (AdvisoryKind::DeadLetter, "MessageDLQd"),
+        (AdvisoryKind::NoConsumer, "NoConsumer"),
+    ];
+
+    #[inline]
+    pub(crate) fn bit(self) -> u8 {
+        1 << self as u8
+    }
+
+    /// Returns the kinds that patterns below `ActiveMQ.Advisory` can match.
+    pub(crate) fn bits_of(topics: &[Pattern]) -> u8 {
+        let is_named = |word| {
+            topics.iter().filter_map(|it| it.as_str().split('.').nth(2)).any(|it| [word, "*", "#"].contains(&it))
+        };
+        AdvisoryKind::ALL.iter().filter(|(_, word)| is_named(*word)).map(|(kind, _)| kind.bit()).sum()
+    }
+}
+
+wire_struct! {
+    /// Something that has happened to a connection, a link or a message.
+    #[derive(Default)]
+    pub(crate) struct Advisory {
+        pub(crate) kind: AdvisoryKind,
+        /// The connection and the link, or the queue and the sequence number.
+        pub(crate) key: (u64, u64),
+        pub(crate) has_ended: bool,
+        pub(crate) destination: String,
+        pub(crate) is_topic: bool,
+        /// The name that a client has given its temporary destination.
+        pub(crate) alias: Option<String>,
+        /// The ids of the connection and the link in the client's protocol.
+        pub(crate) connection_id: Option<String>,
+        pub(crate) link_id: ConsumerKey,
+        pub(crate) client_id: String,
+        pub(crate) user: Option<String>,
+        pub(crate) peer: String,
+        pub(crate) selector: Option<String>,
+        pub(crate) subscription: Option<String>,
+        pub(crate) message: Option<(Head, Bytes)>,
+    }
+}
+
+impl Advisory {
+    /// Returns the destination as an OpenWire client names it.
+    pub(crate) fn shown_destination(&self) -> String {
+        self.alias.clone().unwrap_or_else(|| {
+            self.destination.strip_suffix('#').map_or(self.destination.clone(), |start| format!("{start}>"))
+        })
+    }
+
+    pub(crate) fn topic(&self) -> String {
+        let word = AdvisoryKind::ALL[self.kind as usize].1;
+        if self.kind == AdvisoryKind::Connection {
+            return format!("ActiveMQ.Advisory.{word}");
+        }
+        let temporary = if self.kind == AdvisoryKind::DeadLetter && self.alias.is_some() { "Temp" } else { "" };
+        format!(
+            "ActiveMQ.Advisory.{word}.{temporary}{}.{}",
+            if self.is_topic { "Topic" } else { "Queue" },
+            self.shown_destination()
+        )
+    }
+}
+
+/// An advisory on its way to a connection.
+#[derive(Debug)]
+pub(crate) struct Advice {
+    pub(crate) about: Arc<Advisory>,
+    pub(crate) topic: String,
+    pub(crate) node: packhorse_model::BrokerId,
+    /// The producers or consumers that the destination has now.
+    pub(crate) count: u32,
+    /// It is only for this consumer, which has just subscribed.
+    pub(crate) only: Option<ConsumerKey>,
+}

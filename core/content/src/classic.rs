@@ -1,0 +1,184 @@
+//! The messages that the broker writes itself where ActiveMQ Classic does: scheduled copies, statistics and advisories.
+
+use crate::amqp10::{self, DUPLICATE_ID};
+use crate::openwire;
+use crate::schedule::{ANNOTATION_PREFIX, JOB_ID, PREFIX};
+use crate::stomp::Target;
+use packhorse_amqp10::codec::{self, Properties, ValueWriter};
+use packhorse_amqp10::message::{self, BodySection, MessageView, Section};
+use packhorse_model::{ContentFormat, Head, HeadFlags};
+use packhorse_openwire::{Destination, DestinationKind, MapWriter, Message, MessageId, MessageKind, ProducerId};
+
+pub use packhorse_openwire::Primitive;
+
+/// The `JMSType` of advisories and of replies.
+pub const ADVISORY_TYPE: &str = "Advisory";
+
+/// The identity and the time of a new message.
+#[derive(Clone, Copy, Debug)]
+pub struct Stamp<'a> {
+    /// The start of the message id.
+    pub sender: &'a str,
+    /// Differs among the sender's messages.
+    pub number: u64,
+    /// Broker time, in milliseconds.
+    pub broker_ms: u64,
+    /// Milliseconds since the Unix epoch.
+    pub wall_ms: i64,
+}
+
+impl<'a> Stamp<'a> {
+    /// Returns the message id. The Java client's duplicate detection needs sequence numbers below 2^31.
+    pub fn message_id(&self) -> MessageId<'a> {
+        let (high, low) = ((self.number >> 30).cast_signed(), (self.number % (1 << 30)).cast_signed());
+        let producer_id = ProducerId { connection_id: self.sender.into(), session_id: 1, value: high };
+        MessageId { producer_id, producer_sequence_id: low + 1, ..MessageId::default() }
+    }
+}
+
+/// Why a scheduled message is copied.
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose<'a> {
+    /// It is due. The copy has no schedule, and lives as long as the original would have from its send.
+    Delivery {
+        /// 0 for no limit.
+        ttl_ms: u64,
+    },
+    /// A client browses the schedules, and this is the message's destination. The copy is not persistent.
+    Browse(Target<'a>),
+}
+
+/// Returns a new message that is a copy of a scheduled one, and names its job.
+pub fn copy_scheduled(
+    head: &Head,
+    content: &[u8],
+    job: &str,
+    stamp: Stamp<'_>,
+    purpose: Purpose<'_>,
+) -> Option<(Head, Vec<u8>)> {
+    let mut kept_flags = HeadFlags::PRIORITY_SAID.with(HeadFlags::GROUPED);
+    let (expiration, browsed) = match purpose {
+        Purpose::Delivery { ttl_ms } => {
+            kept_flags = kept_flags.with(HeadFlags::PERSISTENT).with(HeadFlags::DURABLE_SAID);
+            ((ttl_ms > 0).then(|| stamp.wall_ms.saturating_add_unsigned(ttl_ms)), None)
+        }
+        Purpose::Browse(target) => (None, Some(target)),
+    };
+    let is_kept =
+        |name: &str| ![JOB_ID, DUPLICATE_ID].contains(&name) && (browsed.is_some() || !name.starts_with(PREFIX));
+    let (message_id, timestamp, mut out) = (stamp.message_id(), expiration.map(|_| stamp.wall_ms), Vec::new());
+    match head.format {
+        ContentFormat::OpenWire => {
+            let (message, mut properties) = (Message::from_stored(content).ok()?, Vec::new());
+            let mut writer = MapWriter::new(&mut properties);
+            writer.copy_from(message.properties().ok()?, |name| is_kept(&name.to_str()));
+            writer.put(JOB_ID, Primitive::String(job.into()));
+            let copy = Message {
+                message_id,
+                producer_id: message_id.producer_id,
+                transaction_id: None,
+                persistent: message.persistent && browsed.is_none(),
+                expiration: expiration.unwrap_or(0),
+                timestamp: timestamp.unwrap_or(message.timestamp),
+                content: message.content.filter(|content| !content.is_empty()),
+                marshalled_properties: Some(&properties),
+                ..message
+            };
+            copy.store(&mut out);
+        }
+        ContentFormat::Amqp10 => {
+            let (view, id) = (MessageView::stored(content), message_id.to_string());
+            message::write_annotations(&mut out, |map| {
+                copy_entries(map, view.message_annotations(), |name| !name.starts_with(ANNOTATION_PREFIX))
+            });
+            let old = view.properties();
+            let (to, creation_time) = (old.to.or(browsed.map(|it| it.name)), timestamp.or(old.creation_time));
+            let message_id = Some(codec::MessageId::String(&id));
+            Properties { message_id, to, creation_time, absolute_expiry_time: expiration, ..old }.encode(&mut out);
+            codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
+            ValueWriter::map(&mut out, |map| {
+                copy_entries(map, view.application_properties(), is_kept);
+                [JOB_ID, job].iter().for_each(|text| codec::put_string(map.next(), text));
+            });
+            out.extend_from_slice(content.get(view.layout().body_start()..)?);
+        }
+    }
+    let mut head =
+        Head { arrived_ms: stamp.broker_ms, ttl_ms: 0, flags: HeadFlags(head.flags.0 & kept_flags.0), ..*head };
+    amqp10::expire_at(&mut head, expiration.unwrap_or(0), stamp.wall_ms);
+    Some((head, out))
+}
+
+fn copy_entries(to: &mut ValueWriter<'_>, from: Option<codec::Map<'_>>, is_kept: impl Fn(&str) -> bool) {
+    for (key, value) in from.unwrap_or_default().iter().filter(|(key, _)| key.as_text().is_none_or(&is_kept)) {
+        codec::put_value(to.next(), &key);
+        codec::put_value(to.next(), &value);
+    }
+}
+
+/// Returns whether the sender has asked for a delay. A queue can also delay messages by its settings.
+pub fn states_delay(head: &Head, start: &[u8]) -> bool {
+    match head.format {
+        ContentFormat::OpenWire => {
+            Message::from_stored(start).is_ok_and(|it| openwire::delivery_time(&it) > it.timestamp)
+        }
+        ContentFormat::Amqp10 => head.message_format == 0 && amqp10::delivery_time(&MessageView::stored(start), 0) > 0,
+    }
+}
+
+/// Returns the address of a stored message's reply-to.
+pub fn reply_address(head: &Head, start: &[u8]) -> Option<String> {
+    let address = |to: Target<'_>| format!("{}://{}", if to.is_topic { "topic" } else { "queue" }, to.name);
+    match head.format {
+        ContentFormat::Amqp10 => amqp10::reply_to(&MessageView::stored(start)).map(address),
+        ContentFormat::OpenWire => {
+            let message = Message::from_stored(start).ok()?;
+            let temporary = openwire::temporary_reply_to(&message).map(|name| name.to_string());
+            temporary.or_else(|| openwire::target(message.reply_to?).map(address))
+        }
+    }
+}
+
+/// Returns a non-persistent map message.
+pub fn map_message<'a>(
+    stamp: Stamp<'_>,
+    to: &str,
+    correlation_id: Option<&str>,
+    entries: impl Iterator<Item = (&'a str, Primitive<'a>)>,
+) -> (Head, Vec<u8>) {
+    let (message_id, mut body, mut out) = (stamp.message_id(), Vec::new(), Vec::new());
+    let mut writer = MapWriter::new(&mut body);
+    entries.for_each(|(name, value)| writer.put(name, value));
+    let message = Message {
+        kind: MessageKind::Map,
+        message_id,
+        producer_id: message_id.producer_id,
+        destination: Destination { kind: DestinationKind::Queue, name: Target::parse(to, false).name.into() },
+        correlation_id: correlation_id.map(Into::into),
+        jms_type: Some(ADVISORY_TYPE.into()),
+        priority: 4,
+        timestamp: stamp.wall_ms,
+        content: Some(&body),
+        ..Message::default()
+    };
+    message.store(&mut out);
+    (openwire::head(&message, stamp.broker_ms, stamp.wall_ms), out)
+}
+
+/// Returns AMQP content with these properties for operators, and `data` as its body.
+pub fn envelope(properties: &[(&str, &str)], data: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
+    ValueWriter::map(&mut out, |map| {
+        properties.iter().flat_map(|(name, value)| [name, value]).for_each(|text| codec::put_string(map.next(), text))
+    });
+    codec::put_descriptor(&mut out, Section::Data.code().into());
+    codec::put_binary(&mut out, data);
+    out
+}
+
+/// Returns the data of an [`envelope`].
+pub fn open_envelope(content: &[u8]) -> Option<&[u8]> {
+    let body = MessageView::parse(content, &crate::lenient_limits()).ok()?.body().next();
+    if let BodySection::Data(data) = body? { Some(data) } else { None }
+}
