@@ -193,3 +193,18 @@ impl Rules {
         if keepers.is_empty() { sources[..1].to_vec() } else { keepers }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_stored_format_still_opens() {
+        let rule = Rule::decode("r", b"\0\0\0\x09queue://a\0\0\0\x01\0\0\0\x09topic://b\x01\0\0\0\x03x=1\x01").unwrap();
+        let (from, to) = ("queue://a".into(), vec!["topic://b".into()]);
+        assert_eq!(
+            rule.definition("r"),
+            ForwardingRule { name: "r".into(), from, to, selector: Some("x=1".into()), redirect: true }
+        );
+    }
+}

@@ -94,22 +94,19 @@ fn an_existing_queue_with_options_in_its_name_stays_reachable() {
 }
 
 #[test]
-fn the_services_of_other_brokers_are_refused_by_name() {
+fn the_names_of_services_never_become_destinations() {
     each(|world| {
         let (amqp, stomp) = (world.client("c"), world.stomp(""));
         for name in SERVICES {
             for address in [name.into(), format!("queue://{name}"), format!("topic://{name}")] {
-                for link in [world[amqp].sender(&address), world[amqp].receiver(&address, 1)] {
+                let sender = (!name.starts_with("ActiveMQ.")).then(|| world[amqp].sender(&address));
+                for link in sender.into_iter().chain([world[amqp].receiver(&address, 1)]) {
                     world.run();
                     assert_eq!(world[amqp].links[link].ended.as_deref(), Some("amqp:not-implemented"));
                     assert!(world[amqp].links[link].why.contains(name));
                 }
             }
-            stomp.expect_refusal(
-                world,
-                &format!("SEND destination:/topic/{name} AMQ_SCHEDULER_ACTION:REMOVEALL"),
-                name,
-            );
+            stomp.expect_refusal(world, &format!("SEND destination:/topic/{name} AMQ_SCHEDULER_ACTION:BROWSE"), name);
             stomp.expect_refusal(world, &format!("SUBSCRIBE id:0 destination:/queue/{name}"), name);
             let command = Command::QueuePut { name: name.into(), patch: QueuePatch::default() };
             assert_eq!(world.refused(command), "invalid-name");
@@ -122,6 +119,6 @@ fn the_services_of_other_brokers_are_refused_by_name() {
 fn a_queue_with_the_name_of_a_service_can_be_read_but_takes_no_requests() {
     with_existing(SERVICES[1], |world| {
         assert_eq!(world.take(SERVICES[1]).len(), 1);
-        world.stomp("").expect_refusal(world, &format!("SEND destination:{}", SERVICES[1]), "statistics plugin");
+        world.stomp("").expect_refusal(world, &format!("SEND destination:{}", SERVICES[1]), "must have a reply-to");
     });
 }

@@ -12,6 +12,7 @@ mod matching;
 mod plain;
 mod propagation;
 mod replies;
+mod services;
 mod stranded;
 mod times;
 mod topics;

@@ -1,6 +1,7 @@
 //! The OpenWire front end. A test named `artemis_N` covers the fault that was reported there as ARTEMIS-N.
 
 mod addressing;
+mod advisories;
 mod client;
 mod cluster;
 mod connections;

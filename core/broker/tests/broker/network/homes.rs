@@ -147,7 +147,7 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
                 mesh.crash(A);
             }
             mesh.pass(40_000);
-            assert_eq!(next.numbers(mesh), []);
+            assert_eq!(next.numbers(mesh), [0_u64; 0]);
             assert!(mesh[A].alarms().contains(&"order-held"));
             heal(mesh);
             assert_eq!(next.numbers(mesh), Vec::from_iter(0..10));
@@ -206,7 +206,7 @@ fn a_drain_keeps_sending_groups_to_one_node_when_the_consumers_move() {
             mesh.pass(500);
             let last = Consumer::new(mesh, first, "q", 99);
             mesh.pass(3_000);
-            assert_eq!(last.numbers(mesh), []);
+            assert_eq!(last.numbers(mesh), [0_u64; 0]);
             mesh[second].kill(next.c);
             mesh.pass(5_000);
             assert_eq!(last.numbers(mesh), Vec::from_iter(0..10));

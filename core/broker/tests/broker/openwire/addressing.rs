@@ -20,15 +20,10 @@ fn a_browser_of_any_protocol_sees_what_a_consumer_has_prefetched() {
 }
 
 #[test]
-fn requests_to_the_services_of_classic_are_refused_by_name() {
+fn requests_to_the_services_of_artemis_are_refused_by_name() {
     each(|world| {
         let mut jms = Jms::connect(world, "c");
-        for (to, text) in [
-            ("topic://ActiveMQ.Scheduler.Management", "scheduler"),
-            ("ActiveMQ.Statistics.Broker", "statistics"),
-            ("ActiveMQ.Statistics.Destination.>", "statistics"),
-            ("q,activemq.management", "Artemis"),
-        ] {
+        for (to, text) in [("topic://activemq.notifications", "Artemis"), ("q,activemq.management", "Artemis")] {
             let info = ProducerInfo {
                 producer_id: producer(2),
                 destination: Some(destination(to)),

@@ -188,7 +188,10 @@ impl Jms {
         let input = &mut world.pipes[self.pipe].from_broker;
         while let Some(length) = frame_length(input).unwrap().filter(|length| *length <= input.len()) {
             let bytes: Vec<u8> = input.drain(..length).collect();
-            let frame = Frame::decode(&bytes).unwrap();
+            let Ok(frame) = Frame::decode(&bytes) else {
+                self.events.push(advisory_topic(&bytes));
+                continue;
+            };
             if frame.response_required {
                 self.probes += 1;
                 continue;
@@ -238,4 +241,12 @@ impl Jms {
             _ => exception.class.to_string(),
         }
     }
+}
+
+/// Returns the end of the topic of an advisory whose subject the codec can only encode. The message's copy of the name
+/// follows that of the consumer.
+fn advisory_topic(frame: &[u8]) -> String {
+    let prefix = b"ActiveMQ.Advisory.";
+    let at = frame.windows(prefix.len()).rposition(|it| it == prefix).expect("other frames can be decoded");
+    String::from_utf8_lossy(&frame[at + prefix.len()..at + usize::from(frame[at - 1])]).into()
 }

@@ -31,7 +31,7 @@ fn artemis_1419_advisories_ignore_credit_and_store_nothing() {
         owner.ok(world, change(Add, "temp-queue://c:1"));
         let mut watcher = advised(world, "d");
         assert!(matches!(Frame::decode(watcher.frames.last().unwrap()).unwrap().command, Command::Response(_)));
-        watcher.ok(world, consume("topic://ActiveMQ.Advisory.Connection", 1));
+        watcher.ok(world, consume("topic://ActiveMQ.Advisory.Expired.>", 1));
         owner.ok(world, change(Add, "temp-topic://c:2"));
         owner.ok(world, change(Remove, "temp-queue://c:1"));
         owner.cut(world);

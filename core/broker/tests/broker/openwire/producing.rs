@@ -186,7 +186,7 @@ fn artemis_3711_a_scheduled_delay_holds_the_message_back() {
         for (number, name, value, result) in [
             (1, "AMQ_SCHEDULED_DELAY", Primitive::Long(2000), OK),
             (2, "AMQ_SCHEDULED_DELAY", Primitive::String("1000".into()), OK),
-            (3, "AMQ_SCHEDULED_REPEAT", Primitive::Int(2), FAILED),
+            (3, "AMQ_SCHEDULED_REPEAT", Primitive::Int(1001), "javax.jms.MessageFormatException"),
         ] {
             let mut properties = Vec::new();
             MapWriter::new(&mut properties).put(name, value);

@@ -51,6 +51,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("MESSAGE", "only a server"),
                 ("SEND destination:q|12345678901", "limits.max_message_bytes"),
                 ("SEND destination:q priority:high", "header priority"),
+                ("SEND destination:q AMQ_SCHEDULED_CRON:x", "AMQ_SCHEDULED_CRON"),
             ] {
                 world.stomp("").expect_error(world, frames, text);
             }
@@ -59,11 +60,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("SEND destination:q amq-msg-type:map", "amq-msg-type"),
                 ("SEND destination:/remote-temp-queue/gone", "does not exist"),
                 ("COMMIT transaction:t", "no open transaction"),
-                ("SEND destination:q AMQ_SCHEDULED_CRON:x", "AMQ_SCHEDULED_CRON"),
                 ("SEND destination:q transaction:t", "no open transaction"),
-                ("SEND destination:/queue/a,/queue/b", "one destination"),
-                ("SEND destination:/queue/a,b", "one destination"),
-                ("SUBSCRIBE id:0 destination:queue://a,topic://b", "one destination"),
                 ("SEND destination:/exchange/x", "an exchange"),
                 ("SEND destination:/topic/a.*", "wildcard"),
                 ("BEGIN transaction:t; BEGIN transaction:t", "already open"),

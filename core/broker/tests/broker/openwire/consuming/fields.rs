@@ -529,13 +529,12 @@ fn a_dead_letter_names_its_cause_and_the_queue_or_topic_that_it_was_sent_to() {
 fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
     let [period, repeat, cron] = ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
     let (zero, five) = (Primitive::Int(0), Primitive::Long(5));
-    let cases: [(&[_], _); 7] = [
+    let cases: [(&[_], _); 6] = [
         (&[], true),
         (&[(repeat, zero)], true),
         (&[(period, zero)], true),
         (&[(period, five), (repeat, zero), (cron, Primitive::String("".into()))], true),
-        (&[(period, zero), (repeat, five)], false),
-        (&[(period, five)], false),
+        (&[(period, five)], true),
         (&[(cron, Primitive::String("*".into()))], false),
     ];
     for_each_sender(|world, from| {
