@@ -108,7 +108,7 @@ impl Members {
     pub(super) fn add(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions, search: SearchId) {
         self.with_selector += u64::from(options.selector.is_some());
         self.with_priority += u64::from(options.priority != 0);
-        let rank = Rank { priority: Reverse(options.priority), last_turn: self.turns, id, index };
+        let rank = Rank { priority: Reverse(options.priority), last_turn: 0, id, index };
         let member = Member { index, options, search, further: 0, rank };
         self.by_seniority.insert(member.seniority());
         self.indexes.insert(id, index);
