@@ -125,6 +125,9 @@ fn classic_tests(rig: &Rig<'_>) -> Outcome {
         "JmsTopicTransactionTest",
         "JmsTopicSelectorTest",
         "JmsTopicWildcardSendReceiveTest",
+        "broker.scheduler.JobSchedulerTxTest",
+        "broker.scheduler.JobSchedulerWithAdvisoryMessageTest",
+        "usecases.MessageGroupNewConsumerTest",
     ] {
         passed += rig.on_fresh_broker(&["classic", class])?.lines().last().unwrap_or_default().parse::<u32>()?;
     }
