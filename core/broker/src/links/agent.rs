@@ -59,7 +59,7 @@ impl Agent {
         self.requests.advance(broker, &mut self.scheduler);
     }
 
-    pub(crate) fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
+    pub(crate) fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
         match answer {
             _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
             // The requester may have left.
@@ -69,7 +69,7 @@ impl Agent {
         self.requests.advance(broker, &mut self.scheduler);
     }
 
-    pub(crate) fn serve(&mut self, broker: &mut Broker<'_>, service: Service, event: ServiceEvent) {
+    pub(crate) fn on_service_event(&mut self, broker: &mut Broker<'_>, service: Service, event: ServiceEvent) {
         if service == Service::Advisories {
             return self.advisories.serve(broker, event);
         }

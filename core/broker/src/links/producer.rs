@@ -265,7 +265,7 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         mut message: Publish<'_>,
     ) -> Published {
-        let planned = self.plan(from, to, &mut message);
+        let planned = from.plan(self, to, &mut message);
         // The plan has taken the files that it needs.
         self.abort_large(from);
         let mut unsynced = Vec::from_iter(message.payload.file());
@@ -274,7 +274,7 @@ impl Broker<'_> {
                 return self.publish_now(from, route, txns, message);
             }
             Ok(Plan::Copies(mut copies)) if copies.are_ready(&message) && self.may_publish_now(from, &message) => {
-                return self.publish_copies(from, &mut copies, txns, &message);
+                return from.publish_copies(self, &mut copies, txns, &message);
             }
             Ok(plan) => plan,
             Err(error) => {
@@ -307,7 +307,7 @@ impl Broker<'_> {
             Plan::Direct(to) => {
                 self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
             }
-            Plan::Copies(_) => self.poll_copies(from, txns),
+            Plan::Copies(_) => from.poll_copies(self, txns),
             Plan::Request(request) => {
                 self.cx.outbox.send(REGISTRY, AgentMail::Request(from.link, *request.take()?).into());
                 Poll::Pending
@@ -325,7 +325,7 @@ impl Broker<'_> {
                 self.discard_planned(txns, &message, &to);
                 self.refuse_copies(from.link, confirm, error)
             }
-            Plan::Copies(mut copies) => self.publish_copies(from, &mut copies, txns, &message),
+            Plan::Copies(mut copies) => from.publish_copies(self, &mut copies, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
             Plan::Served(_) => self.complete(from.link, txns, &message),
             Plan::Direct(_) | Plan::Request(_) => unreachable!("the message is ready"),

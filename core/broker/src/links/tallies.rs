@@ -28,7 +28,7 @@ impl Tallies {
         !self.0.is_empty() && self.0.contains_key(&(link, tag))
     }
 
-    /// Returns whether an answer must pass through [`Tallies::count`].
+    /// Returns whether an answer must pass through [`Tallies::combine`].
     #[inline]
     pub(crate) fn concerns(&self, link: LinkRef, answer: &Answer) -> bool {
         !self.0.is_empty()
@@ -40,7 +40,7 @@ impl Tallies {
     }
 
     /// Returns what the link is to be told.
-    pub(crate) fn count(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
+    pub(crate) fn combine(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
         match answer {
             Answer::Confirmed { first, last } => {
                 (first..=last).filter_map(|tag| self.count_one(link, tag, None)).collect()

@@ -109,7 +109,7 @@ impl Connections {
         } else if id == STORE_OUTBOX {
             self.store_outbox.on_event(broker, event);
         } else if let (AGENT, Event::Link(link, answer)) = (id, event) {
-            self.agent.on_answer(broker, link, answer);
+            self.agent.on_link_answer(broker, link, answer);
         }
     }
 

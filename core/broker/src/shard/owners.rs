@@ -132,7 +132,9 @@ impl Owners {
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
                 .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
-            Service::Requests | Service::Advisories => connections.agent.serve(&mut self.broker(), service, event),
+            Service::Requests | Service::Advisories => {
+                connections.agent.on_service_event(&mut self.broker(), service, event)
+            }
             Service::Management => self.admin.management.on_event(&mut self.cx, event),
         }
     }
@@ -155,7 +157,7 @@ impl Owners {
             let mut broker = self.broker();
             for (link, answer) in answers.drain(..) {
                 if broker.tallies().concerns(link, &answer) {
-                    for answer in broker.tallies().count(link, answer) {
+                    for answer in broker.tallies().combine(link, answer) {
                         deliver_answer(&mut broker, connections, link, answer);
                     }
                 } else {
@@ -201,7 +203,7 @@ fn deliver_answer(broker: &mut Broker<'_>, connections: &mut Connections, link: 
     } else if link.connection == CURSORS {
         Browsing(broker).on_queue_answer(link, answer);
     } else if link.connection == AGENT {
-        connections.agent.on_answer(broker, link, answer);
+        connections.agent.on_link_answer(broker, link, answer);
     } else {
         connections.store_outbox.on_event(broker, Event::Link(link, answer));
     }

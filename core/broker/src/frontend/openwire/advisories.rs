@@ -10,6 +10,7 @@ use crate::content::openwire::{self as content, Scratch, Source};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, DirectoryEvent, Operation, Watch};
 use crate::mail::{Advice, AdvisoryKind, Receipt, hex};
+use crate::session::Peer;
 use packhorse_model::{EntryKey, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_openwire::{
     Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationInfo, DestinationKind,
@@ -59,6 +60,27 @@ fn is_safe(name: &str) -> bool {
 }
 
 impl Listeners {
+    /// Tells the agent, if any of the `changed` topics is its concern.
+    fn update_watch(
+        &self,
+        broker: &mut Broker<'_>,
+        peer: &Peer,
+        mut changed: Vec<Pattern>,
+        new: Option<Key>,
+    ) -> Result<(), Error> {
+        let is_watched = |topic: &Pattern| AdvisoryKind::bits_of(std::slice::from_ref(topic)) != 0;
+        changed.retain(is_watched);
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let topics = SortedSet::from_iter(self.0.values().flat_map(|it| &it.topics).filter(|it| is_watched(it)));
+        let watch = Operation::WatchAdvisories {
+            topics: topics.into_iter().cloned().collect(),
+            new: new.map(|key| (key.into(), changed)),
+        };
+        broker.operate(Receipt { link: peer.origin, tag: 0 }, &peer.user, watch).map(drop)
+    }
+
     pub(super) fn contains(&self, consumer: Key) -> bool {
         self.0.contains_key(&consumer)
     }
@@ -191,36 +213,17 @@ impl Connection {
                 }
             }
         }
-        self.update_watch(broker, topics, Some(consumer))?;
+        self.listeners.update_watch(broker, &self.session.peer, topics, Some(consumer))?;
         self.check_unread_advisories(broker);
         Ok(())
     }
 
     pub(super) fn stop_advising(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         if let Some(listener) = self.listeners.0.remove(&consumer) {
-            self.update_watch(broker, listener.topics, None).expect("watching cannot fail");
+            self.listeners
+                .update_watch(broker, &self.session.peer, listener.topics, None)
+                .expect("watching cannot fail");
         }
-    }
-
-    /// Tells the agent, if any of the `changed` topics is its concern.
-    fn update_watch(
-        &mut self,
-        broker: &mut Broker<'_>,
-        mut changed: Vec<Pattern>,
-        new: Option<Key>,
-    ) -> Result<(), Error> {
-        let is_watched = |topic: &Pattern| AdvisoryKind::bits_of(std::slice::from_ref(topic)) != 0;
-        changed.retain(is_watched);
-        if changed.is_empty() {
-            return Ok(());
-        }
-        let topics =
-            SortedSet::from_iter(self.listeners.0.values().flat_map(|it| &it.topics).filter(|it| is_watched(it)));
-        let watch = Operation::WatchAdvisories {
-            topics: topics.into_iter().cloned().collect(),
-            new: new.map(|key| (key.into(), changed)),
-        };
-        broker.operate(Receipt { link: self.session.peer.origin, tag: 0 }, &self.session.peer.user, watch).map(drop)
     }
 
     pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, event: &DirectoryEvent) {

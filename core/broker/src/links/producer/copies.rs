@@ -49,7 +49,7 @@ impl Copies {
         self.routes().count() == self.targets.len()
     }
 
-    /// Returns whether [`Broker::publish_copies`] can be called.
+    /// Returns whether [`Producer::publish_copies`] can be called.
     pub(super) fn are_ready(&self, message: &Publish<'_>) -> bool {
         self.exist() && (message.txn.is_some() || self.targets.len() == 1)
     }
@@ -103,183 +103,6 @@ impl Broker<'_> {
         }
     }
 
-    /// Returns how many queues may get the message that is arriving.
-    pub(super) fn most_copies(&self, from: &Producer) -> usize {
-        let own = Addressee::One(Recipient::Found(from.route));
-        let sources = self.addresses_of(from.relay.as_ref().and_then(|relay| relay.next.as_ref()).unwrap_or(&own));
-        if sources.is_empty() { 1 } else { self.topology.forwarding().expand(&sources, |_| None).len() }
-    }
-
-    /// Decides where a message goes.
-    pub(super) fn plan(
-        &mut self,
-        from: &mut Producer,
-        to: Addressee,
-        message: &mut Publish<'_>,
-    ) -> Result<Plan, Error> {
-        if let Some(schedule) = Schedule::repeating(&message.head, from.fields_of(message), self.cx.now.wall_ms)
-            && let sources = self.addresses_of(&to)
-            && !sources.is_empty()
-        {
-            let job = Job::new(self.cx, &from.user, &sources, schedule, message)?;
-            let (head, content) = job.entry(self.cx);
-            (message.head, message.payload) = (head, Payload::Shared(content.into()));
-            return self.plan_copies(from, &sources, vec![Job::queue()], message);
-        }
-        let rules = self.topology.forwarding();
-        let sources = match to {
-            Addressee::Service(address) => {
-                return Ok(Plan::Request(Some(parse_request(self, &from.user, &address, message)?.into())));
-            }
-            Addressee::One(to) if self.address_of(&to).is_none_or(|it| rules.of(&it).next().is_none()) => {
-                return Ok(Plan::Direct(to));
-            }
-            to => self.addresses_of(&to),
-        };
-        let targets = {
-            let fields =
-                LazyCell::new(|| MessageFields::new(&message.head, from.fields_of(message), message.payload.length()));
-            rules.expand(&sources, |selector| Some(selector.matches(&*fields)))
-        };
-        self.plan_copies(from, &sources, targets, message)
-    }
-
-    fn plan_copies(
-        &mut self,
-        from: &mut Producer,
-        sources: &[Address],
-        targets: Vec<Address>,
-        message: &mut Publish<'_>,
-    ) -> Result<Plan, Error> {
-        let find = |address: Address| {
-            let is_named = sources.contains(&address);
-            Ok((self.topology.resolve(&address)?.map_or(Recipient::Missing(address), Recipient::Found), is_named))
-        };
-        let targets: Vec<_> = targets.into_iter().map(find).collect::<Result<_, Error>>()?;
-        let mut files = Vec::new();
-        if let Some(upload) = &mut from.upload {
-            let changed =
-                || Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again");
-            files = upload.files.split_off(upload.files.len().checked_sub(targets.len() - 1).ok_or_else(changed)?);
-            files.iter().for_each(|file| self.cx.storage.large().finish(*file));
-        }
-        message.identity = self.identify_copies(from, &sources[0], message);
-        if message.pacing == Pacing::Credit {
-            // The link's credit does not follow these queues, so they use their overflow allowance.
-            message.pacing = Pacing::Refusable;
-        }
-        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New })))
-    }
-
-    /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
-    /// messages. So the copies get an id that is derived from both.
-    fn identify_copies(&self, from: &Producer, source: &Address, message: &Publish<'_>) -> Option<Identity> {
-        let (id, number) = match message.identity {
-            _ if self.cx.config.duplicate_ids.max == 0 => return None,
-            Some(Identity::Id(id)) => (id.0, 0),
-            Some(Identity::Number(numbered)) => (numbered.producer.0, numbered.number),
-            // The row is deleted after the commit, and a crash may come between the two.
-            None if from.link.connection == STORE_OUTBOX => {
-                (DuplicateId::of(from.fields_of(message)).0, message.confirm?)
-            }
-            None => return None,
-        };
-        Some(Identity::Id(DuplicateId::of(&[&id[..], &number.to_be_bytes(), source.qualified().as_bytes()].concat())))
-    }
-
-    /// Advances the first message of the backlog, until its copies are stored or ready.
-    pub(super) fn poll_copies(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Poll<Result<(), Error>> {
-        let Some(Backlogged { message, to: Plan::Copies(copies), .. }) = from.backlog.front_mut() else {
-            unreachable!("the first message has copies")
-        };
-        match &copies.state {
-            State::Committing => return Poll::Pending,
-            State::Ended(result) => return Poll::Ready(result.clone()),
-            State::New | State::Alone => {}
-        }
-        for (to, is_named) in &mut copies.targets {
-            let creator = if *is_named { &from.user } else { &Principal::System };
-            *to = Recipient::Found(ready!(self.poll_recipient(from.link, creator, to))?);
-        }
-        if copies.are_ready(message) && copies.state == State::New {
-            return Poll::Ready(Ok(()));
-        }
-        let (handle, mut backlog) = (self.begin_own(txns, "packhorse.forwarding")?, std::mem::take(&mut from.backlog));
-        let count = backlog.iter().take(BATCH).take_while(|waiting| waiting.may_share_txn()).count().max(1);
-        for Backlogged { message, to, .. } in backlog.iter_mut().take(count) {
-            let Plan::Copies(copies) = to else { continue };
-            if std::mem::replace(&mut copies.state, State::Committing) == State::New {
-                self.withhold_confirm(from, copies, txns, message);
-            }
-            // A refusal has failed the transaction.
-            drop(self.send_copies(from, copies, txns, message, Some(handle)));
-            if message.payload.file().is_some() {
-                message.payload = Payload::Slice(&[]);
-            }
-        }
-        from.backlog = backlog;
-        self.commit_own(txns, handle, from.link);
-        Poll::Pending
-    }
-
-    /// Makes the confirm wait for the destinations that are full, as it would for the link's own.
-    fn withhold_confirm(&mut self, from: &Producer, copies: &Copies, txns: &mut TxnWork, message: &Publish<'_>) {
-        if let Some(tag) = message.confirm.filter(|_| message.pacing == Pacing::Refusable)
-            && self.await_capacity(from, copies, txns, tag)
-        {
-            self.links.tallies.expect(from.link, tag, 1);
-        }
-    }
-
-    /// Returns whether any answer follows.
-    fn await_capacity(&mut self, from: &Producer, copies: &Copies, txns: &mut TxnWork, tag: u64) -> bool {
-        // Any confirm deletes a row of the outbox.
-        let may_wait = !from.closed && from.link.connection != STORE_OUTBOX;
-        for route in copies.routes().filter(|route| route.limited && may_wait) {
-            txns.may_be_blocked = true;
-            self.links.tallies.expect(from.link, tag, 1);
-            self.request(route.queue, Request::AwaitCapacity(Receipt { link: from.link, tag }));
-        }
-        self.links.tallies.awaits(from.link, tag)
-    }
-
-    pub(super) fn publish_copies(
-        &mut self,
-        from: &mut Producer,
-        copies: &mut Copies,
-        txns: &mut TxnWork,
-        message: &Publish<'_>,
-    ) -> Published {
-        self.send_copies(from, copies, txns, message, message.txn)
-    }
-
-    fn send_copies(
-        &mut self,
-        from: &mut Producer,
-        copies: &mut Copies,
-        txns: &mut TxnWork,
-        message: &Publish<'_>,
-        txn: Option<TxnHandle>,
-    ) -> Published {
-        let (mut files, mut result) = (std::mem::take(&mut copies.files), Published::Pending);
-        for route in copies.routes() {
-            let length = message.payload.length();
-            let payload = files.pop().map_or_else(|| message.payload.clone(), |id| Payload::Large { id, length });
-            txns.may_be_blocked |= route.limited;
-            let next = self.publish_now(from, route, txns, Publish { payload, txn, ..*message });
-            if !matches!(result, Published::Refused(_)) {
-                result = next;
-            }
-        }
-        if let (Published::Refused(_), Some(handle)) = (&result, txn) {
-            txns.fail_txn(self, handle, Cause::OperationFailed);
-        }
-        if from.uses_credit && from.relay.is_none() && !self.links.tallies.awaits(from.link, CREDIT_TAG) {
-            self.await_capacity(from, copies, txns, CREDIT_TAG);
-        }
-        result
-    }
-
     /// Returns the result for a backlogged message that no queue has stored.
     pub(super) fn refuse_copies(&mut self, link: LinkRef, confirm: Option<u64>, error: Error) -> Published {
         let Some(tag) = confirm.filter(|tag| self.links.tallies.awaits(link, *tag)) else {
@@ -291,6 +114,184 @@ impl Broker<'_> {
 }
 
 impl Producer {
+    /// Returns how many queues may get the message that is arriving.
+    pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
+        let own = Addressee::One(Recipient::Found(self.route));
+        let sources = broker.addresses_of(self.relay.as_ref().and_then(|relay| relay.next.as_ref()).unwrap_or(&own));
+        if sources.is_empty() { 1 } else { broker.topology.forwarding().expand(&sources, |_| None).len() }
+    }
+
+    /// Decides where a message goes.
+    pub(super) fn plan(
+        &mut self,
+        broker: &mut Broker<'_>,
+        to: Addressee,
+        message: &mut Publish<'_>,
+    ) -> Result<Plan, Error> {
+        if let Some(schedule) = Schedule::repeating(&message.head, self.fields_of(message), broker.cx.now.wall_ms)
+            && let sources = broker.addresses_of(&to)
+            && !sources.is_empty()
+        {
+            let job = Job::new(broker.cx, &self.user, &sources, schedule, message)?;
+            let (head, content) = job.entry(broker.cx);
+            (message.head, message.payload) = (head, Payload::Shared(content.into()));
+            return self.plan_copies(broker, &sources, vec![Job::queue()], message);
+        }
+        let rules = broker.topology.forwarding();
+        let sources = match to {
+            Addressee::Service(address) => {
+                return Ok(Plan::Request(Some(parse_request(broker, &self.user, &address, message)?.into())));
+            }
+            Addressee::One(to) if broker.address_of(&to).is_none_or(|it| rules.of(&it).next().is_none()) => {
+                return Ok(Plan::Direct(to));
+            }
+            to => broker.addresses_of(&to),
+        };
+        let targets = {
+            let fields =
+                LazyCell::new(|| MessageFields::new(&message.head, self.fields_of(message), message.payload.length()));
+            rules.expand(&sources, |selector| Some(selector.matches(&*fields)))
+        };
+        self.plan_copies(broker, &sources, targets, message)
+    }
+
+    fn plan_copies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        sources: &[Address],
+        targets: Vec<Address>,
+        message: &mut Publish<'_>,
+    ) -> Result<Plan, Error> {
+        let find = |address: Address| {
+            let is_named = sources.contains(&address);
+            Ok((broker.topology.resolve(&address)?.map_or(Recipient::Missing(address), Recipient::Found), is_named))
+        };
+        let targets: Vec<_> = targets.into_iter().map(find).collect::<Result<_, Error>>()?;
+        let mut files = Vec::new();
+        if let Some(upload) = &mut self.upload {
+            let changed =
+                || Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again");
+            files = upload.files.split_off(upload.files.len().checked_sub(targets.len() - 1).ok_or_else(changed)?);
+            files.iter().for_each(|file| broker.cx.storage.large().finish(*file));
+        }
+        message.identity = self.identify_copies(broker, &sources[0], message);
+        if message.pacing == Pacing::Credit {
+            // The link's credit does not follow these queues, so they use their overflow allowance.
+            message.pacing = Pacing::Refusable;
+        }
+        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New })))
+    }
+
+    /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
+    /// messages. So the copies get an id that is derived from both.
+    fn identify_copies(&self, broker: &Broker<'_>, source: &Address, message: &Publish<'_>) -> Option<Identity> {
+        let (id, number) = match message.identity {
+            _ if broker.cx.config.duplicate_ids.max == 0 => return None,
+            Some(Identity::Id(id)) => (id.0, 0),
+            Some(Identity::Number(numbered)) => (numbered.producer.0, numbered.number),
+            // The row is deleted after the commit, and a crash may come between the two.
+            None if self.link.connection == STORE_OUTBOX => {
+                (DuplicateId::of(self.fields_of(message)).0, message.confirm?)
+            }
+            None => return None,
+        };
+        Some(Identity::Id(DuplicateId::of(&[&id[..], &number.to_be_bytes(), source.qualified().as_bytes()].concat())))
+    }
+
+    /// Advances the first message of the backlog, until its copies are stored or ready.
+    pub(super) fn poll_copies(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork) -> Poll<Result<(), Error>> {
+        let Some(Backlogged { message, to: Plan::Copies(copies), .. }) = self.backlog.front_mut() else {
+            unreachable!("the first message has copies")
+        };
+        match &copies.state {
+            State::Committing => return Poll::Pending,
+            State::Ended(result) => return Poll::Ready(result.clone()),
+            State::New | State::Alone => {}
+        }
+        for (to, is_named) in &mut copies.targets {
+            let creator = if *is_named { &self.user } else { &Principal::System };
+            *to = Recipient::Found(ready!(broker.poll_recipient(self.link, creator, to))?);
+        }
+        if copies.are_ready(message) && copies.state == State::New {
+            return Poll::Ready(Ok(()));
+        }
+        let (handle, mut backlog) =
+            (broker.begin_own(txns, "packhorse.forwarding")?, std::mem::take(&mut self.backlog));
+        let count = backlog.iter().take(BATCH).take_while(|waiting| waiting.may_share_txn()).count().max(1);
+        for Backlogged { message, to, .. } in backlog.iter_mut().take(count) {
+            let Plan::Copies(copies) = to else { continue };
+            if std::mem::replace(&mut copies.state, State::Committing) == State::New {
+                self.withhold_confirm(broker, copies, txns, message);
+            }
+            // A refusal has failed the transaction.
+            drop(self.send_copies(broker, copies, txns, message, Some(handle)));
+            if message.payload.file().is_some() {
+                message.payload = Payload::Slice(&[]);
+            }
+        }
+        self.backlog = backlog;
+        broker.commit_own(txns, handle, self.link);
+        Poll::Pending
+    }
+
+    /// Makes the confirm wait for the destinations that are full, as it would for the link's own.
+    fn withhold_confirm(&self, broker: &mut Broker<'_>, copies: &Copies, txns: &mut TxnWork, message: &Publish<'_>) {
+        if let Some(tag) = message.confirm.filter(|_| message.pacing == Pacing::Refusable)
+            && self.await_capacity(broker, copies, txns, tag)
+        {
+            broker.links.tallies.expect(self.link, tag, 1);
+        }
+    }
+
+    /// Returns whether any answer follows.
+    fn await_capacity(&self, broker: &mut Broker<'_>, copies: &Copies, txns: &mut TxnWork, tag: u64) -> bool {
+        // Any confirm deletes a row of the outbox.
+        let may_wait = !self.closed && self.link.connection != STORE_OUTBOX;
+        for route in copies.routes().filter(|route| route.limited && may_wait) {
+            txns.may_be_blocked = true;
+            broker.links.tallies.expect(self.link, tag, 1);
+            broker.request(route.queue, Request::AwaitCapacity(Receipt { link: self.link, tag }));
+        }
+        broker.links.tallies.awaits(self.link, tag)
+    }
+
+    pub(super) fn publish_copies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        copies: &mut Copies,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) -> Published {
+        self.send_copies(broker, copies, txns, message, message.txn)
+    }
+
+    fn send_copies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        copies: &mut Copies,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+        txn: Option<TxnHandle>,
+    ) -> Published {
+        let (mut files, mut result) = (std::mem::take(&mut copies.files), Published::Pending);
+        for route in copies.routes() {
+            let length = message.payload.length();
+            let payload = files.pop().map_or_else(|| message.payload.clone(), |id| Payload::Large { id, length });
+            txns.may_be_blocked |= route.limited;
+            let next = broker.publish_now(self, route, txns, Publish { payload, txn, ..*message });
+            if !matches!(result, Published::Refused(_)) {
+                result = next;
+            }
+        }
+        if let (Published::Refused(_), Some(handle)) = (&result, txn) {
+            txns.fail_txn(broker, handle, Cause::OperationFailed);
+        }
+        if self.uses_credit && self.relay.is_none() && !broker.links.tallies.awaits(self.link, CREDIT_TAG) {
+            self.await_capacity(broker, copies, txns, CREDIT_TAG);
+        }
+        result
+    }
+
     /// Returns at least the part of the arriving message that precedes its body.
     fn fields_of<'a>(&'a self, message: &'a Publish<'_>) -> &'a [u8] {
         message.payload.bytes().or(self.upload.as_ref().map(|upload| &*upload.fields)).unwrap_or_default()

@@ -33,7 +33,7 @@ impl Upload {
 impl Broker<'_> {
     /// Appends to the producer's large message. The first piece begins it, and must have all of its fields.
     pub(crate) fn write_large(&mut self, from: &mut Producer, bytes: Bytes) -> Result<(), Error> {
-        let count = from.upload.as_ref().map_or_else(|| self.most_copies(from), |upload| upload.files.len());
+        let count = from.upload.as_ref().map_or_else(|| from.most_copies(self), |upload| upload.files.len());
         if !self.cx.storage.can_store((bytes.len() * count) as u64) {
             return Err(Error::disk_full());
         }
