@@ -3,14 +3,18 @@
 //! [`Bindings`] finds the patterns that match a name, for a new topic. [`Names`] finds the names that a pattern matches,
 //! for a new subscription. Both agree with [`subscribes_to`], and return their values in ascending order. The caller
 //! keeps the result, so that a publish looks nothing up.
+//!
+//! [`Keys`] serves exchanges, which look up the routing key of every message.
 #![no_std]
 
 extern crate alloc;
 
 mod bindings;
+mod keys;
 mod names;
 
 pub use bindings::Bindings;
+pub use keys::{KeySearch, Keys};
 pub use names::Names;
 
 use packhorse_model::{Pattern, QueueName};
