@@ -81,6 +81,13 @@ impl Head {
         }
     }
 
+    /// Maps a priority from 0 to `max` to the levels. If they are too few, priorities from 7 on share the highest three.
+    pub fn scale_priority(&mut self, max: u32) {
+        let priority = u32::from(self.stated_priority().unwrap_or(0)).min(max);
+        self.priority = if priority > 7 && max > 9 { 7 + (priority - 7) * 2 / (max - 7) } else { priority } as u8;
+        self.flags = self.flags.with(HeadFlags::PRIORITY_SAID);
+    }
+
     /// Returns the priority that consumers see.
     #[inline]
     pub fn shown_priority(&self) -> u8 {

@@ -49,6 +49,10 @@ pub struct Policy {
     pub prioritized: bool,
     /// How many of its latest messages a topic keeps for retroactive consumers.
     pub retroactive_messages: u32,
+    /// Upper bound of every message's time to live; 0 for none.
+    pub max_ttl_ms: u64,
+    /// Priorities run from 0, which is then the default, to this number. With 0, they are those of JMS.
+    pub max_priority: u32,
 }
 
 impl Default for Policy {
@@ -70,6 +74,8 @@ impl Default for Policy {
             home: None,
             prioritized: true,
             retroactive_messages: 0,
+            max_ttl_ms: 0,
+            max_priority: 0,
         }
     }
 }

@@ -203,9 +203,11 @@ impl Entries {
     /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
-        let Policy { ttl_ms, delivery_delay_ms, prioritized, .. } = *self.policy;
+        let Policy { ttl_ms, delivery_delay_ms, prioritized, max_ttl_ms, max_priority, .. } = *self.policy;
         if !prioritized {
             head.ignore_priority();
+        } else if max_priority != 0 {
+            head.scale_priority(max_priority);
         }
         if self.dead_letters {
             head.ttl_ms = 0;
@@ -217,6 +219,10 @@ impl Entries {
         if ttl_ms != 0 && head.ttl_ms == 0 {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
             head.expire_at(head.arrived_ms + ttl_ms);
+        }
+        if max_ttl_ms != 0 && head.expires_ms().is_none_or(|at_ms| at_ms > head.arrived_ms + max_ttl_ms) {
+            head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
+            head.expire_at(head.arrived_ms + max_ttl_ms);
         }
     }
 

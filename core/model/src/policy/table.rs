@@ -119,6 +119,10 @@ impl PolicySetting {
             "Deliver messages with a higher priority first";
         "retroactive_messages", SmallCount, retroactive_messages, parse, show,
             "Latest messages that a topic keeps in memory for retroactive consumers";
+        "max_ttl_ms", Millis, max_ttl_ms, millis, show,
+            "Longest time to live of any message; 0 for no limit";
+        "max_priority", SmallCount, max_priority, parse, show,
+            "Highest priority, and messages without one have the lowest; 0 for the JMS scale";
     };
 
     /// Returns the setting with this name.
