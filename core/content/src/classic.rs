@@ -109,7 +109,7 @@ pub fn copy_scheduled(
     Some((head, out))
 }
 
-fn copy_entries(to: &mut ValueWriter<'_>, from: Option<codec::Map<'_>>, is_kept: impl Fn(&str) -> bool) {
+pub(crate) fn copy_entries(to: &mut ValueWriter<'_>, from: Option<codec::Map<'_>>, is_kept: impl Fn(&str) -> bool) {
     for (key, value) in from.unwrap_or_default().iter().filter(|(key, _)| key.as_text().is_none_or(&is_kept)) {
         codec::put_value(to.next(), &key);
         codec::put_value(to.next(), &value);

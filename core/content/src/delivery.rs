@@ -12,6 +12,11 @@ pub fn needs_conversion(head: &Head) -> bool {
     head.format != ContentFormat::Amqp10
 }
 
+/// Returns whether the content consists of the sections of AMQP 1.0.
+pub fn is_standard(head: &Head) -> bool {
+    !needs_conversion(head) && head.message_format == 0
+}
+
 /// Converts all of a message's content. The result is AMQP content for the same head, or `None` if the body inflates so
 /// far that it must be streamed. Content that needs no conversion is copied.
 pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {

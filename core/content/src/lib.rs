@@ -2,6 +2,7 @@
 //!
 //! No other crate interprets a `ContentFormat` or decodes stored content.
 
+pub mod amqp091;
 pub mod amqp10;
 pub mod artemis;
 pub mod classic;
@@ -18,7 +19,7 @@ mod trace;
 
 /// The annotations in an overlay are stored as an AMQP 1.0 map.
 pub use amqp10::{FIELDS_BYTES, merge_annotations};
-pub use delivery::{needs_conversion, peer_refusal, to_amqp10};
+pub use delivery::{is_standard, needs_conversion, peer_refusal, to_amqp10};
 pub use derived::{generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{Location, MessageFields, fields_length, stored_duplicate_id, stored_user_id};

@@ -37,9 +37,9 @@ pub struct Delivery<'a> {
 
 /// A stored message as a STOMP consumer sees it.
 pub struct Outgoing<'a> {
-    delivery: Delivery<'a>,
-    view: MessageView<'a>,
-    properties: Properties<'a>,
+    pub(crate) delivery: Delivery<'a>,
+    pub(crate) view: MessageView<'a>,
+    pub(crate) properties: Properties<'a>,
     kind: Kind,
     /// The header that reports a transformation or its failure.
     transformed: Option<(&'static str, String)>,
@@ -58,6 +58,21 @@ impl<'a> Outgoing<'a> {
             _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
         };
         Outgoing { delivery, view, properties: view.properties(), kind, transformed: None, body, unread: 0 }
+    }
+
+    /// Describes a message without its body, given the first part of its content. Only AMQP 1.0 content has fields.
+    pub fn fields(head: &'a Head, start: &'a [u8]) -> Outgoing<'a> {
+        let view = MessageView::stored(if crate::is_standard(head) { start } else { &[] });
+        let delivery = Delivery { head, deliveries: 0, overlay: None };
+        Outgoing {
+            delivery,
+            view,
+            properties: view.properties(),
+            kind: Kind::Bytes,
+            transformed: None,
+            body: Cow::default(),
+            unread: 0,
+        }
     }
 
     /// Describes a message whose body follows in chunks.
@@ -118,6 +133,10 @@ impl<'a> Outgoing<'a> {
         derived::annotated_topic(self.delivery.overlay).or_else(|| amqp10::destination(&self.view))
     }
 
+    pub(crate) fn content_type(&self) -> Option<&'a str> {
+        if self.kind == Kind::Encoded { Some(ENCODED) } else { self.properties.content_type }
+    }
+
     /// Returns where replies go.
     pub fn reply_to(&self) -> Option<Target<'a>> {
         self.properties.reply_to.and_then(|_| amqp10::reply_to(&self.view))
@@ -129,7 +148,7 @@ impl<'a> Outgoing<'a> {
         let stated_expiry = properties.absolute_expiry_time.unwrap_or(0).max(0);
         let letter = overlay.and_then(|overlay| overlay.dead_letter.as_ref());
         let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
-        let content_type = if self.kind == Kind::Encoded { Some(ENCODED) } else { properties.content_type };
+        let content_type = self.content_type();
         frame
             .optional("content-length", has_length.then_some(self.body.len() as u64 + self.unread))
             .optional("amq-msg-type", (has_length && self.kind == Kind::Text).then_some("text"))

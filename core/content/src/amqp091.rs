@@ -1,0 +1,91 @@
+//! Messages of AMQP 0-9-1, which are stored as AMQP 1.0 content (`docs/formats/exchanges.md`).
+
+mod deaths;
+mod incoming;
+mod outgoing;
+
+pub use deaths::{Death, deaths};
+pub use incoming::{Incoming, readdress};
+pub use outgoing::{Buffers, describe};
+
+use packhorse_amqp10::message::MessageView;
+use packhorse_amqp091::Properties;
+
+/// The annotations with a message's [`Envelope`], named as in RabbitMQ.
+const EXCHANGE: &str = "x-exchange";
+const ROUTING_KEY: &str = "x-routing-key";
+/// The annotation with the encoded properties and headers that have no exact counterpart.
+const EXTRAS: &str = "x-opt-amqp091";
+/// The queue for direct replies. With a dot and the name of a temporary queue, it is the routing key of that queue.
+pub const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
+
+/// Where a message was published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Envelope<'a> {
+    /// The default exchange has the empty name.
+    pub exchange: &'a str,
+    /// The routing key.
+    pub key: &'a str,
+}
+
+/// Returns the queue that the default exchange has for a routing key.
+pub fn queue_of(key: &str) -> &str {
+    key.strip_prefix(DIRECT_REPLY_TO).and_then(|rest| rest.strip_prefix('.')).unwrap_or(key)
+}
+
+fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
+    Properties::decode(&mut view.message_annotation(EXTRAS)?.as_binary()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stomp::{Delivery, Outgoing};
+    use packhorse_amqp091::{Table, Value};
+
+    #[test]
+    fn properties_and_headers_return_as_they_were_sent() {
+        let nested = Table::encode([("n", Value::U16(1))]);
+        let mixed = [
+            ("s", "text".into()),
+            ("v", Value::Void),
+            ("at", Value::Timestamp(5)),
+            ("raw", Value::String(b"\xff")),
+            ("t", Value::Table(Table(&nested))),
+        ];
+        let (mixed, repeated) = (Table::encode(mixed), nested.repeat(2));
+        for (headers, text, timestamp) in
+            [(&mixed, &b"a"[..], 7), (&repeated, b"\xff", u64::MAX), (&Vec::new(), b"", 0)]
+        {
+            let text = Some(text);
+            let all = Properties {
+                content_type: text,
+                content_encoding: text,
+                headers: Some(Table(headers)),
+                delivery_mode: Some(2),
+                priority: Some(200),
+                correlation_id: text,
+                reply_to: text,
+                expiration: Some(b"60000"),
+                message_id: text,
+                timestamp: Some(timestamp),
+                message_type: text,
+                user_id: text,
+                app_id: text,
+                cluster_id: text,
+            };
+            for properties in [all, Properties::default()] {
+                let (envelope, mut buffers, mut content) =
+                    (Envelope { exchange: "e", key: "k" }, Buffers::default(), Vec::new());
+                let incoming = Incoming { envelope, properties, length: 1, delay_ms: 0, broker_ms: 0 };
+                let head = incoming.encode(&mut buffers, &mut content).unwrap().head;
+                content.push(b'x');
+                let message = Outgoing::whole(Delivery { head: &head, deliveries: 0, overlay: None }, &content);
+                assert_eq!(
+                    (describe(&message, "q", &mut buffers), &*message.body),
+                    ((envelope, properties), &b"x"[..])
+                );
+            }
+        }
+    }
+}

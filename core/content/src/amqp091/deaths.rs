@@ -1,0 +1,100 @@
+//! The header `x-death`, which lists where and why a message was dead-lettered.
+
+use super::incoming::put_annotations;
+use super::{Envelope, extras};
+use crate::amqp10;
+use crate::classic::copy_entries;
+use packhorse_amqp10::codec::{self, ValueWriter};
+use packhorse_amqp10::message::{MessageView, Section};
+use packhorse_amqp091::{Array, Properties, Table, Value};
+use packhorse_model::Reason;
+
+const HEADER: &str = "x-death";
+/// Older entries are dropped, so that the headers keep fitting into a frame.
+const MAX_ENTRIES: usize = 64;
+const FIRST: [&str; 3] = ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
+const LAST: [&str; 3] = ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
+
+/// A message's departure from a queue.
+pub struct Death<'a> {
+    /// The queue.
+    pub queue: &'a str,
+    /// Why the message left.
+    pub reason: Reason,
+    /// The message as [`super::describe`] returns it.
+    pub message: (Envelope<'a>, Properties<'a>),
+    /// Milliseconds since 1970.
+    pub wall_ms: u64,
+}
+
+/// Returns the queue, the reason and all fields of each earlier death, latest first.
+pub fn deaths(headers: Table<'_>) -> impl Iterator<Item = (&str, &str, Table<'_>)> {
+    headers.get(HEADER).into_iter().flat_map(Value::items).take(MAX_ENTRIES).filter_map(|entry| {
+        let Value::Table(entry) = entry else { return None };
+        Some((entry.get("queue")?.as_text()?, entry.get("reason")?.as_text()?, entry))
+    })
+}
+
+impl Death<'_> {
+    fn reason_name(&self) -> &'static str {
+        match self.reason {
+            Reason::Expired => "expired",
+            Reason::Overflow => "maxlen",
+            Reason::DeliveryLimit => "delivery_limit",
+            _ => "rejected",
+        }
+    }
+
+    fn history(&self) -> Vec<u8> {
+        let ((from, properties), mut keys, mut out) = (self.message, Vec::new(), Vec::new());
+        let (same, others): (Vec<_>, Vec<_>) = deaths(properties.headers.unwrap_or_default())
+            .partition(|(queue, reason, _)| (*queue, *reason) == (self.queue, self.reason_name()));
+        let earlier = |name| same.first()?.2.get(name);
+        Value::from(from.key).put(&mut keys);
+        let fields = [
+            ("count", Value::I64(earlier("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1))),
+            ("reason", self.reason_name().into()),
+            ("queue", self.queue.into()),
+            ("time", earlier("time").unwrap_or(Value::Timestamp(self.wall_ms / 1000))),
+            ("exchange", from.exchange.into()),
+            ("routing-keys", Value::Array(Array(&keys))),
+        ];
+        let expiration = properties.expiration.map(|text| ("original-expiration", Value::String(text)));
+        Value::Table(Table(&Table::encode(fields.into_iter().chain(expiration)))).put(&mut out);
+        others.into_iter().for_each(|(.., entry)| Value::Table(entry).put(&mut out));
+        out
+    }
+
+    /// Records the death in AMQP 1.0 content, or in its first part, and removes the expiry time.
+    pub fn record(&self, content: &[u8], to: Envelope<'_>) -> Vec<u8> {
+        let (view, (from, shown), history) = (MessageView::stored(content), self.message, self.history());
+        let old = extras(&view).unwrap_or(Properties {
+            delivery_mode: shown.delivery_mode,
+            priority: shown.priority,
+            ..Properties::default()
+        });
+        let is_first = shown.headers.and_then(|headers| headers.get(FIRST[0])).is_none();
+        let names = if is_first { [FIRST, LAST].concat() } else { LAST.to_vec() };
+        let is_kept = |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
+        let kept = old
+            .headers
+            .unwrap_or_default()
+            .iter()
+            .filter(|(name, _)| is_kept(name) && (*name != "CC" || to.key == from.key));
+        let (headers, mut extras, mut out) =
+            (Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])), Vec::new(), Vec::new());
+        Properties { headers: Some(Table(&headers)), expiration: None, ..old }.encode(&mut extras);
+        put_annotations(&mut out, to, Some(&extras), view.message_annotations());
+        codec::Properties { absolute_expiry_time: None, ..view.properties() }.encode(&mut out);
+        codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
+        ValueWriter::map(&mut out, |map| {
+            copy_entries(map, view.application_properties(), is_kept);
+            for (name, text) in names.iter().zip([self.queue, self.reason_name(), from.exchange].iter().cycle()) {
+                codec::put_string(map.next(), name);
+                codec::put_string(map.next(), text);
+            }
+        });
+        out.extend_from_slice(&content[view.layout().body_start()..]);
+        out
+    }
+}

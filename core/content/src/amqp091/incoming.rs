@@ -1,0 +1,172 @@
+//! From a content header to stored content.
+
+use super::{Buffers, EXCHANGE, EXTRAS, Envelope, ROUTING_KEY, queue_of};
+use crate::classic::copy_entries;
+use crate::stomp::{Arrival, correlation_id};
+use crate::{Error, ErrorKind, amqp10};
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, MessageId, ValueWriter};
+use packhorse_amqp10::message::{self, MessageView, Section};
+use packhorse_amqp091::{Properties, Table, Value};
+use packhorse_model::{Head, HeadFlags, MAX_DURATION_MS};
+
+const BINARY32: u8 = 0xb0;
+
+/// A message whose body is about to arrive.
+pub struct Incoming<'a> {
+    /// Where it is published.
+    pub envelope: Envelope<'a>,
+    /// Its properties.
+    pub properties: Properties<'a>,
+    /// The length of its body.
+    pub length: u32,
+    /// The delay that an exchange gives it.
+    pub delay_ms: u64,
+    /// Broker time, in milliseconds.
+    pub broker_ms: u64,
+}
+
+fn millis(seconds: u64) -> Option<i64> {
+    i64::try_from(seconds).ok()?.checked_mul(1000)
+}
+
+/// Takes a property that is text, and leaves any other.
+fn take_text<'a>(property: &mut Option<&'a [u8]>, must_be_ascii: bool) -> Option<&'a str> {
+    str::from_utf8((*property)?).ok().filter(|text| !must_be_ascii || text.is_ascii()).inspect(|_| *property = None)
+}
+
+/// Returns whether a header can be an application property.
+fn is_simple(value: Value<'_>) -> bool {
+    match value {
+        Value::Table(_) | Value::Array(_) | Value::Decimal(..) => false,
+        Value::String(_) => value.as_text().is_some(),
+        Value::Timestamp(seconds) => millis(seconds).is_some(),
+        _ => true,
+    }
+}
+
+fn put_simple(out: &mut Vec<u8>, value: Value<'_>) {
+    match value {
+        Value::Bool(value) => codec::put_boolean(out, value),
+        Value::I8(value) => codec::put_byte(out, value),
+        Value::U8(value) => codec::put_ubyte(out, value),
+        Value::I16(value) => codec::put_short(out, value),
+        Value::U16(value) => codec::put_ushort(out, value),
+        Value::I32(value) => codec::put_int(out, value),
+        Value::U32(value) => codec::put_uint(out, value),
+        Value::I64(value) => codec::put_long(out, value),
+        Value::F32(value) => codec::put_float(out, value),
+        Value::F64(value) => codec::put_double(out, value),
+        Value::Bytes(value) => codec::put_binary(out, value),
+
+        Value::Timestamp(seconds) if let Some(at_ms) = millis(seconds) => codec::put_timestamp(out, at_ms),
+        _ if let Some(text) = value.as_text() => codec::put_string(out, text),
+        _ => codec::put_null(out),
+    }
+}
+
+/// Writes the annotations. `others` keep their extras unless there are new ones.
+pub(super) fn put_annotations(
+    out: &mut Vec<u8>,
+    to: Envelope<'_>,
+    extras: Option<&[u8]>,
+    others: Option<codec::Map<'_>>,
+) {
+    message::write_annotations(out, |map| {
+        for (name, text) in [(EXCHANGE, to.exchange), (ROUTING_KEY, to.key)] {
+            codec::put_symbol(map.next(), name);
+            codec::put_string(map.next(), text);
+        }
+        if let Some(extras) = extras {
+            codec::put_symbol(map.next(), EXTRAS);
+            codec::put_binary(map.next(), extras);
+        }
+        copy_entries(map, others, |name| {
+            name != EXCHANGE && name != ROUTING_KEY && (name != EXTRAS || extras.is_none())
+        });
+    });
+}
+
+/// Returns AMQP 1.0 content with the envelope that its address stands for.
+pub fn readdress(content: &[u8], to: Envelope<'_>) -> Vec<u8> {
+    let (view, mut out) = (MessageView::stored(content), Vec::new());
+    put_annotations(&mut out, to, None, view.message_annotations());
+    out.extend_from_slice(&content[view.layout().bare_start()..]);
+    out
+}
+
+impl Incoming<'_> {
+    /// A time to live of 0 asks for delivery only to a consumer that is ready. This is how long that may take.
+    pub const IMMEDIATE_MS: u64 = 100;
+
+    /// Replaces `out` with the content that precedes the bytes of the body.
+    pub fn encode(&self, buffers: &mut Buffers, out: &mut Vec<u8>) -> Result<Arrival, Error> {
+        let (head, mut duplicate_id) = (self.head()?, None);
+        self.put_fields(buffers, is_simple, out);
+        if self.properties.headers.is_some_and(|headers| !headers.0.is_empty()) {
+            match MessageView::parse(out, &Limits::default()) {
+                Ok(view) => duplicate_id = amqp10::duplicate_id(&view)?,
+                // Unlike application properties, a table may repeat a name.
+                Err(_) => self.put_fields(buffers, |_| false, out),
+            }
+        }
+        codec::put_descriptor(out, Section::Data.code().into());
+        out.push(BINARY32);
+        out.extend_from_slice(&self.length.to_be_bytes());
+        Ok(Arrival { head, duplicate_id })
+    }
+
+    fn head(&self) -> Result<Head, Error> {
+        let mut head = amqp10::opaque_head(0, self.properties.delivery_mode == Some(2), self.broker_ms);
+        if head.persistent() {
+            head.flags = head.flags.with(HeadFlags::DURABLE_SAID);
+        }
+        if let Some(priority) = self.properties.priority {
+            (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
+        }
+        head.delay_by(self.delay_ms);
+        if let Some(text) = self.properties.expiration.map(String::from_utf8_lossy) {
+            let ttl_ms = text.parse().ok().filter(|ms| *ms <= MAX_DURATION_MS).ok_or_else(|| {
+                Error::new(
+                    ErrorKind::Invalid,
+                    format!("invalid expiration '{text:.40}': must be 0 to {MAX_DURATION_MS} milliseconds"),
+                )
+            })?;
+            head.expire_at(head.arrived_ms + if ttl_ms == 0 { Incoming::IMMEDIATE_MS } else { ttl_ms });
+        }
+        Ok(head)
+    }
+
+    fn put_fields(&self, Buffers { table, other }: &mut Buffers, is_mapped: fn(Value<'_>) -> bool, out: &mut Vec<u8>) {
+        [&mut *table, other, out].into_iter().for_each(Vec::clear);
+        let headers = || self.properties.headers.unwrap_or_default().iter().filter(|(name, _)| *name != "BCC");
+        headers().filter(|(_, value)| !is_mapped(*value)).for_each(|(name, value)| value.put_entry(name, table));
+        let (mut extras, mut binary_id) =
+            (Properties { headers: self.properties.headers.and(Some(Table(table))), ..self.properties }, Vec::new());
+        let properties = codec::Properties {
+            message_id: take_text(&mut extras.message_id, false).map(MessageId::String),
+            user_id: extras.user_id.take(),
+            subject: take_text(&mut extras.message_type, false),
+            reply_to: take_text(&mut extras.reply_to, false).map(queue_of),
+            correlation_id: take_text(&mut extras.correlation_id, false)
+                .map(|text| correlation_id(text, &mut binary_id)),
+            content_type: take_text(&mut extras.content_type, true),
+            content_encoding: take_text(&mut extras.content_encoding, true),
+            creation_time: extras.timestamp.and_then(millis).inspect(|_| extras.timestamp = None),
+            ..Default::default()
+        };
+        extras.encode(other);
+        put_annotations(out, self.envelope, Some(other), None);
+        properties.encode(out);
+        let mut mapped = headers().filter(|(_, value)| is_mapped(*value)).peekable();
+        if mapped.peek().is_some() {
+            codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+            ValueWriter::map(out, |map| {
+                for (name, value) in mapped {
+                    codec::put_string(map.next(), name);
+                    put_simple(map.next(), value);
+                }
+            });
+        }
+    }
+}
