@@ -85,8 +85,8 @@ impl User {
 
     /// Returns the user's rights on an address.
     pub fn rights(&self, address: &str) -> Rights {
-        // Whoever can write a schedule can send anywhere.
-        if self.role == Role::User && address == packhorse_model::SCHEDULER_QUEUE {
+        // Whoever can write to such a queue can send anywhere.
+        if self.role == Role::User && packhorse_model::is_system_queue(address) {
             return Rights::default();
         }
         let (everywhere, permissions) = self.sources();

@@ -49,7 +49,7 @@ pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
 pub(crate) use peer::PeerReport;
 pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
-pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
+pub(crate) use settle::{RETURN_SEEN, Settlement, Settling, UNCONVERTIBLE};
 pub(crate) use subscribe::TopicSpec;
 pub(crate) use temporary::TemporaryService;
 pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
@@ -73,7 +73,7 @@ use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
-use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, SCHEDULER_QUEUE, ShardId, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet, is_system_queue};
 use temporary::Temporaries;
 
 /// Something that the broker tells a front end.
@@ -98,6 +98,8 @@ pub(crate) enum Event {
     Peer(PeerEvent),
     Directory(DirectoryEvent),
     Advice(Box<Advice>),
+    /// The result of [`Operation::Declare`].
+    Declared(Box<Result<crate::mail::Census, Error>>),
 }
 
 /// What a shard knows about links beyond the values that front ends store.
@@ -330,6 +332,7 @@ impl<'a> Broker<'a> {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
             LinksMail::Served(link, error) => self.resume_backlog(link, ProducerSignal::Committed(error), deliver),
+            LinksMail::Declared(link, result) => deliver(self, link.connection, Event::Declared(result)),
             LinksMail::Advice(connection, advice) => deliver(self, connection, Event::Advice(advice)),
             LinksMail::ClientIds(client_id, mail) => self.links.client_ids.on_mail(self.cx, client_id, mail),
             LinksMail::NodeStopped(node) => self.links.client_ids.on_node_stopped(node),
@@ -345,7 +348,7 @@ impl<'a> Broker<'a> {
             LinksMail::ImplicitXa { user, input, replays } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
             LinksMail::QueueCreated(queue) => {
-                if self.topology.directory().by_id(queue).is_some_and(|it| it.name.as_str() == SCHEDULER_QUEUE) {
+                if self.topology.directory().by_id(queue).is_some_and(|it| is_system_queue(it.name.as_str())) {
                     self.cx.outbox.post(AgentMail::Start.into());
                 }
                 self.announce(self.on_queue_created(queue), deliver)

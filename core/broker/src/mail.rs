@@ -6,6 +6,7 @@ mod agent;
 mod client_id;
 mod closure;
 mod cluster;
+mod declarations;
 mod definitions;
 mod link;
 mod network;
@@ -23,6 +24,10 @@ pub(crate) use closure::Closure;
 pub(crate) use cluster::{
     Call, CallError, Caller, ClusterMail, Kind, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession, Path,
     Service, ServiceEvent, hex, parse_hex,
+};
+pub(crate) use declarations::{
+    Census, ConsumerRole, Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, ExchangeKind,
+    QueueAction,
 };
 pub(crate) use definitions::{DefinitionsMail, UseCheck};
 pub(crate) use link::{
@@ -215,6 +220,7 @@ pub(crate) enum TransactionsMail {
 
 #[derive(Debug)]
 pub(crate) enum LinksMail {
+    Declared(LinkRef, Box<Result<crate::mail::Census, Error>>),
     /// The agent has handled a producer's request, unless there is an error.
     Served(LinkRef, Option<Box<Error>>),
     Advice(ConnectionId, Box<Advice>),

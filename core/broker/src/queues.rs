@@ -476,6 +476,7 @@ impl QueueSet {
             Request::Credit { consumer, limit, further, drain } => {
                 self.consumers(cx).set_credit(consumer, limit, further, drain)
             }
+            Request::SetRole(consumer, role) => self.consumers(cx).set_role(consumer, role),
             Request::Halt { consumer, answer_to } => self.consumers(cx).halt(consumer, answer_to),
             Request::Settle { key, outcome, receipt } => self.consumers(cx).settle(id, key, outcome, receipt),
             Request::Input(input) => self.driver.apply_to(cx, id, input),

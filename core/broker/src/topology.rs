@@ -5,6 +5,8 @@
 
 mod creators;
 mod directory;
+mod exchange_changes;
+mod exchanges;
 mod forwarding;
 mod names;
 mod policies;
@@ -13,6 +15,8 @@ mod routing;
 mod subscriptions;
 mod transient;
 
+pub(crate) use exchange_changes::{ExchangeEditor, check_equivalent, missing};
+pub(crate) use exchanges::{Search, exchange_address};
 pub(crate) use forwarding::Rule;
 pub(crate) use names::{ServiceName, check_new_name, check_not_service};
 pub(crate) use records::{Record, is_uniform};
@@ -62,6 +66,7 @@ pub(crate) struct Topology {
     creators: Creators,
     policies: Policies,
     forwarding: forwarding::Rules,
+    exchanges: exchanges::Exchanges,
     subscriptions: Subscriptions,
     max_queues: u32,
     /// Registry only: the id of the next queue.
@@ -90,6 +95,7 @@ impl Topology {
             max_queues: Options::default().max_queues,
             creators: Creators::default(),
             forwarding: Default::default(),
+            exchanges: exchanges::Exchanges::new(seed),
             policies: Policies::new(&Options::default()),
             subscriptions: Subscriptions::default(),
             next_id: QueueId(1),
@@ -146,20 +152,20 @@ impl Topology {
         }
     }
 
-    /// Registry only: creates a missing queue for an operator. Returns false if its creation had already begun.
+    /// Registry only: creates a missing queue with its own settings. Returns false if its creation had already begun.
     pub(crate) fn declare(
         &mut self,
         cx: &mut Context,
         user: &Principal,
         name: QueueName,
         own: PolicyPatch,
-        command: u64,
+        waiter: Waiter,
     ) -> Result<bool, Error> {
         check_new_name(&name)?;
         let address = Address::Queue(name);
         let new = self.create(cx, user.user(), &address, Some(own))?;
         let waiters = self.waiters.entry(address).or_default();
-        waiters.entry(user.user().cloned()).or_default().push(Waiter::Command(command));
+        waiters.entry(user.user().cloned()).or_default().push(waiter);
         Ok(new)
     }
 
@@ -338,6 +344,10 @@ impl Topology {
         self.remove_policy(cx, id);
         self.define_subscription(cx, id, None);
         let Some(queue) = self.directory.remove(id) else { return };
+        // The node that deleted the queue has removed its bindings, and later ones belong to a successor.
+        if cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id) {
+            ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
+        }
         self.record_deletion(cx, &queue);
         Topology::settle(cx, id);
         if id.is_transient() {

@@ -10,8 +10,15 @@ use percent_encoding::percent_decode_str;
 /// Longest name of a queue or topic, in bytes of UTF-8.
 pub const NAME_LIMIT_BYTES: usize = 255;
 
-/// The queue in which the broker keeps repeating schedules. No client or bridge may use it.
+/// The queue in which the broker keeps repeating schedules.
 pub const SCHEDULER_QUEUE: &str = "ActiveMQ.Scheduler.Jobs";
+/// The queue through which dead letters pass on their way to an exchange.
+pub const REROUTING_QUEUE: &str = "amq.packhorse.dead-letters";
+
+/// Returns whether only the broker consumes from a queue. No client or bridge may use it, and its messages stay on their node.
+pub fn is_system_queue(name: &str) -> bool {
+    matches!(name, SCHEDULER_QUEUE | REROUTING_QUEUE)
+}
 
 /// A valid name: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -177,7 +184,8 @@ fn unsupported_meaning(text: &str) -> Option<&'static str> {
     }
 }
 
-fn unescape(text: &str) -> Result<Cow<'_, str>, AddressError> {
+/// Decodes the percent escapes in a part of an address.
+pub fn unescape(text: &str) -> Result<Cow<'_, str>, AddressError> {
     // The decoder passes a malformed escape through, which would turn a typo into another queue's name.
     let is_escape =
         |at: usize| text.as_bytes().get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));

@@ -25,7 +25,10 @@ mod time;
 mod transaction;
 mod xid;
 
-pub use address::{Address, AddressError, NAME_LIMIT_BYTES, QueueName, SCHEDULER_QUEUE, split_options};
+pub use address::{
+    Address, AddressError, NAME_LIMIT_BYTES, QueueName, REROUTING_QUEUE, SCHEDULER_QUEUE, is_system_queue,
+    split_options, unescape,
+};
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;
 pub use ids::{ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};

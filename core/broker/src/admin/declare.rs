@@ -6,6 +6,7 @@ use crate::command::{Command, QueuePatch};
 use crate::error::Error;
 use crate::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
 use crate::storage::Due;
+use crate::topology::Waiter;
 use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
 
 /// A command that continues when a queue has been created.
@@ -53,7 +54,7 @@ impl Executor<'_> {
         if let Some(queue) = existing {
             return self.report_declared(id, &queue, &own, false);
         }
-        let new = self.topology.declare(self.cx, user, name, own.clone(), id)?;
+        let new = self.topology.declare(self.cx, user, name, own.clone(), Waiter::Command(id))?;
         self.admin.awaiting_queue.insert(id, AwaitingQueue::Declare { new, own });
         Ok(None)
     }

@@ -97,6 +97,14 @@ impl Context {
         }
     }
 
+    /// Counts a message that has no queue to go to. `name` is that of an exchange, or of the queue that it has left.
+    #[cold]
+    pub(crate) fn record_unrouted(&mut self, name: &str, why: &str) {
+        self.notices.discards.add(DiscardReason::Unrouted, 1);
+        let detail = || format!("reason unrouted: {why} \"{}\"", name.escape_debug());
+        self.record_notices(None, Notice::Discarded(DiscardReason::Unrouted), 1, &detail);
+    }
+
     /// Reports what a queue has discarded since its last dispatch.
     #[cold]
     pub(crate) fn report_discards(&mut self, queue: &mut Queue) {

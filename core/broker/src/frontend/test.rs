@@ -208,7 +208,7 @@ impl Connection {
                 TxnResponse::Begun(_, handle) => self.txn = Some(handle),
                 response => self.say(&format!("{response:?}")),
             },
-            Event::Directory(_) | Event::Advice(_) => {}
+            Event::Directory(_) | Event::Advice(_) | Event::Declared(..) => {}
             Event::ClientId(_) | Event::Peer(_) | Event::Superseded => self.close(broker, Closing::Shutdown),
         }
     }

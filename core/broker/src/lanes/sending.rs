@@ -67,7 +67,7 @@ impl Station {
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
             || self.reply_path.is_some()
             || env.cx.network.cluster.as_ref().is_some_and(|cluster| cluster.redistribute)
-                && env.queue().is_none_or(|queue| queue.name().as_str() != packhorse_model::SCHEDULER_QUEUE);
+                && env.queue().is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()));
         let usable =
             self.pairings.iter().enumerate().filter(|(_, Pairing { session, may_send, evacuates, passage, .. })| {
                 let is_enabled =

@@ -1,11 +1,15 @@
 //! The broker's own client. On the registry it runs repeating schedules, answers the requests of ActiveMQ Classic's
-//! clients, and distributes advisories. On other shards it only reports to the registry.
+//! clients, distributes advisories, and serves the declarations and dead-letter exchanges of AMQP 0-9-1.
+//! On other shards it only reports to the registry.
 
 mod advisories;
+mod declarations;
 mod job;
 mod job_search;
+mod leases;
 mod node_feeds;
 mod requests;
+mod rerouting;
 mod scheduler;
 mod statistics;
 
@@ -16,18 +20,23 @@ use super::{Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
 use crate::content::classic::Stamp;
 use crate::error::Error;
 use crate::mail::{
-    AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal, ProducerSignal, REGISTRY,
-    Service, ServiceEvent, TxnHandle,
+    AGENT, AGENT_COMMANDS, AgentMail, Answer, Census, ClientKey, LinkRef, Pacing, Payload, Principal, ProducerSignal,
+    REGISTRY, Service, ServiceEvent, TxnHandle,
 };
 use crate::topology::Route;
 use advisories::Advisories;
+use packhorse_lane::wire::Wire;
 use packhorse_model::Head;
 use requests::Requests;
 use scheduler::Scheduler;
 
 const SCHEDULER_LINK: LinkRef = LinkRef { shard: REGISTRY, slot: u32::MAX, connection: AGENT, link: 0, generation: 1 };
 const REPLY_LINK: LinkRef = LinkRef { generation: 2, ..SCHEDULER_LINK };
-/// Requests run one command at a time, under this id. Advisories use the others.
+const REROUTING_LINK: LinkRef = LinkRef { generation: 3, ..SCHEDULER_LINK };
+const DECLARATION_LINK: LinkRef = LinkRef { generation: 4, ..SCHEDULER_LINK };
+/// The first id of the commands that declarations run.
+const DECLARATION_COMMANDS: u64 = AGENT_COMMANDS.start + (1 << 59);
+/// Requests run one command at a time, under this id. Advisories use those that follow.
 const REQUEST_COMMAND: u64 = AGENT_COMMANDS.start;
 
 #[derive(Default)]
@@ -35,13 +44,32 @@ pub(crate) struct Agent {
     scheduler: Scheduler,
     requests: Requests,
     advisories: Advisories,
+    declarations: declarations::Declarations,
+    rerouter: rerouting::Rerouter,
 }
 
 impl Agent {
     pub(crate) fn on_mail(&mut self, broker: &mut Broker<'_>, mail: AgentMail) {
         match mail {
-            AgentMail::Start => self.scheduler.start(broker),
-            AgentMail::Subscribed(queue, consumer) => self.scheduler.on_subscribed(broker, queue, consumer),
+            AgentMail::Start => {
+                self.scheduler.start(broker);
+                self.rerouter.start(broker);
+                self.declarations.start(broker);
+            }
+            AgentMail::Declare(link, user, request) => self.declarations.on_request(broker, link, user, request),
+            AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
+            AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
+                let census = broker.queues.consumers(broker.cx).census(queue).unwrap_or_default();
+                broker.cx.respond(caller, Census { is_recent, ..census }.encode());
+            }
+            AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
+            AgentMail::CommandReply(id @ DECLARATION_COMMANDS.., reply) => {
+                self.declarations.on_reply(broker, id, reply)
+            }
+            AgentMail::Subscribed(REROUTING_LINK, queue, consumer) => {
+                self.rerouter.on_subscribed(broker, queue, consumer)
+            }
+            AgentMail::Subscribed(_, queue, consumer) => self.scheduler.on_subscribed(broker, queue, consumer),
             AgentMail::Request(link, request) => self.requests.call_nodes(broker, link, request),
             AgentMail::Inventory(inventory) => self.requests.on_inventory(broker, inventory),
             AgentMail::CommandReply(REQUEST_COMMAND, reply) => self.requests.on_reply(broker, reply),
@@ -62,6 +90,8 @@ impl Agent {
     pub(crate) fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
         match answer {
             _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
+            _ if link == REROUTING_LINK => self.rerouter.on_answer(broker, answer),
+            _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
             // The requester may have left.
             Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
             _ => {}
@@ -72,6 +102,8 @@ impl Agent {
     pub(crate) fn on_service_event(&mut self, broker: &mut Broker<'_>, service: Service, event: ServiceEvent) {
         if service == Service::Advisories {
             return self.advisories.serve(broker, event);
+        } else if service == Service::Declarations {
+            return self.declarations.serve(broker, event);
         }
         self.requests.serve(broker, event);
         self.requests.advance(broker, &mut self.scheduler);
@@ -79,11 +111,15 @@ impl Agent {
 
     pub(crate) fn stop(&mut self, broker: &mut Broker<'_>) {
         self.scheduler.stop(broker);
+        self.rerouter.stop(broker);
         self.requests.stop(broker);
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("service requests", self.requests.len()), ("advisory watchers", self.advisories.len())]
+        [
+            ("service requests", self.requests.len() + self.declarations.len()),
+            ("advisory watchers", self.advisories.len()),
+        ]
     }
 }
 

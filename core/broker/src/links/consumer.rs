@@ -48,6 +48,7 @@ pub(crate) enum Control<'a> {
     RetainOnRollback,
     /// See [`Input::MarkExactly`].
     MarkExactly,
+    SetRole(crate::mail::ConsumerRole),
     /// The transaction of a retained delivery has committed.
     Committed(DeliveryId),
     /// The client has given a delivery to its application again.
@@ -169,6 +170,7 @@ impl Consumer {
                 broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
             }
             Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
+            Control::SetRole(role) => broker.request(self.queue, Request::SetRole(self.id, role)),
             Control::EndHalt => self.halted = false,
             Control::RetainOnRollback => self.tell_queue(broker, Input::Retain { consumer: self.id }),
             Control::MarkExactly => self.tell_queue(broker, Input::MarkExactly { consumer: self.id }),

@@ -5,7 +5,8 @@
 use super::Broker;
 use crate::error::Error;
 use crate::mail::{
-    AdminMail, Answer, Body, ConsumerKey, LinksMail, Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail,
+    AdminMail, AgentMail, Answer, Body, ConsumerKey, Declaration, LinksMail, Principal, REGISTRY, Receipt,
+    SubscriptionKey, TopicsMail,
 };
 use crate::storage::Due;
 use crate::topology::Waiter;
@@ -39,6 +40,8 @@ pub(crate) enum Operation<'a> {
     NameLink(ConsumerKey),
     /// Asks for `Event::Advice` on these topics, in place of any others. A new consumer also hears of what exists.
     WatchAdvisories { topics: Vec<Pattern>, new: Option<(ConsumerKey, Vec<Pattern>)> },
+    /// The answer is `Event::Declared`.
+    Declare(Box<Declaration>),
     /// Waits until all that this shard has asked of any queue is durable.
     Barrier,
 }
@@ -85,6 +88,9 @@ impl Broker<'_> {
             Operation::WatchAdvisories { topics, new } => {
                 self.watch_advisories(receipt.link, user, topics, new);
                 return Ok(0);
+            }
+            Operation::Declare(request) => {
+                self.cx.outbox.send(REGISTRY, AgentMail::Declare(receipt.link, user.clone(), *request).into())
             }
             Operation::Barrier => return Ok(self.barrier(receipt)),
         }

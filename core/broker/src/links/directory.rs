@@ -68,7 +68,7 @@ fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEven
     let is_topic = id.kind() == QueueKind::Topic;
     let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
         && !id.is_transient()
-        && name.as_str() != packhorse_model::SCHEDULER_QUEUE;
+        && !packhorse_model::is_system_queue(name.as_str());
     is_ordinary.then(|| DirectoryEvent::Ordinary { name: name.clone(), is_topic, exists })
 }
 

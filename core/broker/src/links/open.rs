@@ -11,7 +11,7 @@ use crate::mail::{
 };
 use crate::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_access::Right;
-use packhorse_model::{Address, Outcome, Pattern, ProducerId, SCHEDULER_QUEUE, Temporary};
+use packhorse_model::{Address, Outcome, Pattern, ProducerId, Temporary, is_system_queue};
 use packhorse_queue::ConsumerOptions;
 use std::sync::Arc;
 
@@ -69,6 +69,8 @@ impl LinkSpec {
 pub(super) struct Opening {
     user: Principal,
     address: Option<Address>,
+    /// What a producer addresses in place of a queue or topic.
+    exchange: Option<Addressee>,
     spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
@@ -128,7 +130,13 @@ impl Broker<'_> {
         mut spec: LinkSpec,
     ) -> Result<(), Error> {
         let Destination { address, bare_is_topic, client_id, link_name, peer } = destination;
-        let (address, options) = address.map(|address| self.addresses().split_address(address, bare_is_topic)).unzip();
+        let exchange =
+            address.filter(|_| spec.right() == Right::Send).map(|it| self.addresses().find_exchange_address(user, it));
+        let exchange = exchange.transpose()?.flatten();
+        let (address, options) = address
+            .filter(|_| exchange.is_none())
+            .map(|address| self.addresses().split_address(address, bare_is_topic))
+            .unzip();
         // Applications often use one destination object for both sending and receiving.
         let options = AddressOptions::from_query(options.unwrap_or_default())?;
         if let LinkSpec::Consumer(spec) = &mut spec {
@@ -141,9 +149,7 @@ impl Broker<'_> {
             let name = address.name().as_str();
             let is_usable = match role {
                 LinkRole::Producer => is_service(address),
-                LinkRole::Consumer => {
-                    name != SCHEDULER_QUEUE && self.topology.directory().by_address(address).is_some()
-                }
+                LinkRole::Consumer => !is_system_queue(name) && self.topology.directory().by_address(address).is_some(),
             };
             if !is_usable {
                 check_not_service(name)?;
@@ -151,10 +157,13 @@ impl Broker<'_> {
             self.addresses().authorize(user, spec.right(), address.name())?;
             if role == LinkRole::Consumer {
                 self.check_temporary_consumer(link, address.name())?;
+                if address.kind() == packhorse_model::QueueKind::Queue {
+                    self.addresses().check_not_exclusive(link, name)?;
+                }
             }
         }
         let name = Arc::new(LinkName { name: link_name, container: client_id, role, user: user.clone() });
-        self.links.opening.insert(link, Opening { user: user.clone(), address, spec, name, peer });
+        self.links.opening.insert(link, Opening { user: user.clone(), address, exchange, spec, name, peer });
         // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
@@ -177,7 +186,7 @@ impl Broker<'_> {
             }
             OpenStep::Resolve => self.resolve(link).err().and_then(ended),
             OpenStep::ProducerRegistered { queue, floor } => {
-                let Opening { user, mut address, spec: LinkSpec::Producer(spec), name, .. } =
+                let Opening { user, mut address, exchange, spec: LinkSpec::Producer(spec), name, .. } =
                     self.links.opening.remove(&link)?
                 else {
                     return None;
@@ -187,14 +196,17 @@ impl Broker<'_> {
                 let Some(route) = route else { return ended(Error::deleted_while_opening()) };
                 self.links.producers.insert((queue, link));
                 let mut producer = Box::new(Producer::new(link, user, ClientKey::of(&name.container), route, spec));
-                producer.relay.iter_mut().for_each(|relay| relay.fixed = service.clone().map(Addressee::Service));
+                producer
+                    .relay
+                    .iter_mut()
+                    .for_each(|relay| relay.fixed = service.clone().map(Addressee::Service).or(exchange.clone()));
                 if let Some(address) = address.filter(|_| !self.links.temporaries.is_owner(link)) {
                     self.links.presence.open_link(self.cx, link, name, address, None);
                 }
                 Some(Event::ProducerOpened { producer, floor })
             }
             OpenStep::Subscribed { queue, consumer } if link.connection == AGENT => {
-                self.cx.outbox.post(AgentMail::Subscribed(queue, consumer).into());
+                self.cx.outbox.post(AgentMail::Subscribed(link, queue, consumer).into());
                 None
             }
             OpenStep::Subscribed { queue, consumer } => {

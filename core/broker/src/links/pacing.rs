@@ -91,6 +91,11 @@ impl Broker<'_> {
         self.links.pauses.0.range(all_of(connection)).next().is_some()
     }
 
+    /// As [`Broker::pauses_connection`], but not for the moments in which another shard catches up.
+    pub(crate) fn blocks_connection(&self, connection: ConnectionId) -> bool {
+        self.links.pauses.0.range(all_of(connection)).any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
+    }
+
     /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
     #[cold]
     pub(super) fn on_low_space(&mut self, from: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Result<(), Error> {

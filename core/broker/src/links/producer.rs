@@ -4,6 +4,7 @@
 //! behind it in the producer's backlog.
 
 mod copies;
+mod routed;
 mod upload;
 
 use super::credit::CreditPolicy;
@@ -265,7 +266,12 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         mut message: Publish<'_>,
     ) -> Published {
-        let planned = from.plan(self, to, &mut message);
+        let planned = match from.resolve_exchange(self, to, &mut message) {
+            Ok(Addressee::Routed(routes)) if from.may_fan_out(self, &routes, &message) => {
+                return from.fan_out(self, routes, txns, &message);
+            }
+            to => to.and_then(|to| from.plan(self, to, &mut message)),
+        };
         // The plan has taken the files that it needs.
         self.abort_large(from);
         let mut unsynced = Vec::from_iter(message.payload.file());
@@ -307,7 +313,11 @@ impl Broker<'_> {
             Plan::Direct(to) => {
                 self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
             }
-            Plan::Copies(_) => from.poll_copies(self, txns),
+            // No queue has the message then, which is more than the end of one destination.
+            Plan::Copies(_) => from.poll_copies(self, txns).map_err(|error| match error.kind {
+                ErrorKind::Deleted | ErrorKind::Lapsed => Error { kind: ErrorKind::RolledBack, ..error },
+                _ => error,
+            }),
             Plan::Request(request) => {
                 self.cx.outbox.send(REGISTRY, AgentMail::Request(from.link, *request.take()?).into());
                 Poll::Pending

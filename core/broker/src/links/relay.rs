@@ -9,6 +9,7 @@ use crate::mail::{LinkRef, Principal, Request};
 use crate::topology::{Route, ServiceName, check_not_service};
 use packhorse_access::Right;
 use packhorse_model::{Address, QueueId, SortedSet};
+use std::sync::Arc;
 use std::task::Poll;
 
 /// Where one message goes.
@@ -36,6 +37,10 @@ pub(super) enum Addressee {
     Several(Vec<Address>),
     /// An address with a [`ServiceName`].
     Service(Address),
+    /// An exchange and a routing key, in the address of a message whose headers are not known yet.
+    Exchange(Arc<(String, String)>),
+    /// The queues that an exchange has chosen, which may be none.
+    Routed(Vec<Route>),
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +49,9 @@ pub(super) struct Relay {
     pub(super) next: Option<Addressee>,
     /// The addressee of all messages, if the link has an address that is no queue or topic.
     pub(super) fixed: Option<Addressee>,
+    /// Memory for routing through exchanges.
+    pub(super) search: crate::topology::Search,
+    pub(super) routes: Vec<Route>,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }
@@ -58,6 +66,9 @@ impl Addresses<'_> {
 
     #[inline]
     pub(super) fn find_addressee(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Addressee, Error> {
+        if let Some(exchange) = self.find_exchange_address(user, to)? {
+            return Ok(exchange);
+        }
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {
             AddressOptions::from_query(options)?;

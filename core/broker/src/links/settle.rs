@@ -13,6 +13,8 @@ use packhorse_model::{Outcome, SortedMap, TxnId};
 use packhorse_queue::DeliveryKey;
 use packhorse_txn::{Cause, Control, Part};
 
+/// Begins the detail of a rejection that the broker has made in place of a consumer.
+pub(crate) const UNCONVERTIBLE: &str = "cannot be converted";
 pub(crate) const RETURN_SEEN: Outcome = Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() };
 
 /// The peer's decision on one delivery.

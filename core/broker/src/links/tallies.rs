@@ -1,6 +1,6 @@
 //! Combines the answers of several queues to one message.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, LinkRef, ProducerSignal};
 use packhorse_model::SortedMap;
 
@@ -52,13 +52,18 @@ impl Tallies {
 
     fn count_one(&mut self, link: LinkRef, tag: u64, error: Option<Box<Error>>) -> Option<Answer> {
         if let Some((missing @ 2.., first_error)) = self.0.get_mut(&(link, tag)) {
-            (*missing, *first_error) = (*missing - 1, first_error.take().or(error));
+            (*missing, *first_error) = (*missing - 1, graver(first_error.take(), error));
             return None;
         }
-        Some(match self.0.remove(&(link, tag)).and_then(|(_, first)| first).or(error) {
+        Some(match graver(self.0.remove(&(link, tag)).and_then(|(_, first)| first), error) {
             _ if tag == CREDIT_TAG => Answer::Producer(ProducerSignal::StoreChanged),
             Some(error) => Answer::Rejected { tag, error: *error },
             None => Answer::Confirmed { first: tag, last: tag },
         })
     }
+}
+
+/// A publisher to an exchange ignores that a queue was deleted, so that must not hide another error.
+fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
+    first.into_iter().chain(second).min_by_key(|error| matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed))
 }

@@ -1,6 +1,6 @@
 //! Messages for the agent, which runs schedules, answers requests and distributes advisories on the registry.
 
-use super::{Body, LinkRef, Principal};
+use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -15,9 +15,16 @@ pub(crate) const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
 
 #[derive(Debug)]
 pub(crate) enum AgentMail {
-    /// The queue of schedules may exist.
+    /// A system queue may exist.
     Start,
-    Subscribed(QueueId, ConsumerId),
+    Subscribed(LinkRef, QueueId, ConsumerId),
+    Declare(LinkRef, Principal, Declaration),
+    /// The catalog has a new [`super::DeclaredQueue`] of this name, or has lost it.
+    Redeclared(QueueName),
+    /// To the queue's shard, which completes the census and responds.
+    Count(Caller, QueueId, Census),
+    /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
+    Unused(QueueId),
     /// A producer waits for `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),
     /// It visits each shard in turn, and then the registry again.

@@ -68,10 +68,11 @@ pub(crate) enum Service {
     Management = 9,
     Requests = 10,
     Advisories = 11,
+    Declarations = 12,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 11] = [
+    pub(crate) const ALL: [Service; 12] = [
         Service::Definitions,
         Service::Users,
         Service::Lifecycle,
@@ -83,6 +84,7 @@ impl Service {
         Service::Management,
         Service::Requests,
         Service::Advisories,
+        Service::Declarations,
     ];
 
     pub(crate) fn event(self, event: ServiceEvent) -> Body {
@@ -101,6 +103,9 @@ pub(crate) enum Kind {
     Subscription = 6,
     Bridge = 7,
     Forward = 8,
+    Exchange = 9,
+    Binding = 10,
+    DeclaredQueue = 11,
 }
 
 impl Kind {
@@ -114,13 +119,16 @@ impl Kind {
             Kind::Subscription,
             Kind::Bridge,
             Kind::Forward,
+            Kind::Exchange,
+            Kind::Binding,
+            Kind::DeclaredQueue,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 
     /// Returns whether every shard needs the definition to route messages. A single broker keeps these in its catalog too.
     pub(crate) fn is_routing(self) -> bool {
-        self == Kind::Forward
+        matches!(self, Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -133,6 +141,9 @@ impl Kind {
             Kind::Subscription => "subscription",
             Kind::Bridge => "bridge",
             Kind::Forward => "forwarding rule",
+            Kind::Exchange => "exchange",
+            Kind::Binding => "binding",
+            Kind::DeclaredQueue => "queue declaration",
         }
     }
 
@@ -142,7 +153,8 @@ impl Kind {
             Kind::Node | Kind::Bridge => Service::Lifecycle,
             Kind::User => Service::Users,
             Kind::Home => Service::Homes,
-            Kind::Queue | Kind::Topic | Kind::Subscription | Kind::Forward => Service::Definitions,
+            Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
+            Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue => Service::Definitions,
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) enum Request {
         subscription: Subscription,
         options: Box<ConsumerOptions>,
     },
+    SetRole(ConsumerId, super::ConsumerRole),
     /// Withdraws all credit. Always answered by `Halted`.
     Halt {
         consumer: ConsumerId,

@@ -6,7 +6,10 @@ use super::watch::{POLL_WAIT_MS, Watches};
 use crate::content;
 use crate::context::Context;
 use crate::error::Error;
-use crate::mail::{Answer, CloseReason, Deliver, LinkRef, OpenStep, REGISTRY, Receipt, Subscription, TopicsMail};
+use crate::mail::{
+    AgentMail, Answer, Census, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, REGISTRY, Receipt, Subscription,
+    TopicsMail,
+};
 use crate::storage::Due;
 use packhorse_model::{Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed, SortedMap, SortedSet};
 use packhorse_queue::{self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue};
@@ -18,6 +21,7 @@ struct Subscriber {
     subscription: Subscription,
     /// Credit that the link has not passed on to the queue.
     further: u32,
+    role: Option<ConsumerRole>,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +38,7 @@ impl Subscribers {
         Subscribers { by_id: seed.map(), ..Subscribers::default() }
     }
 
-    /// Counts what must end with its connection, which the scheduler's consumer does not.
+    /// Counts what must end with its connection, which the agent's consumers do not.
     pub(super) fn len(&self) -> usize {
         let own = self
             .by_queue
@@ -46,7 +50,7 @@ impl Subscribers {
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
         self.last_id += 1;
         let id = ConsumerId(self.last_id);
-        self.by_id.insert(id, Subscriber { link, slot, subscription, further: 0 });
+        self.by_id.insert(id, Subscriber { link, slot, subscription, further: 0, role: None });
         self.by_queue.insert((slot, id));
         id
     }
@@ -68,6 +72,11 @@ impl Subscribers {
 
     pub(super) fn links_of(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
         self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| self.by_id[id].link)
+    }
+
+    fn active(&self, slot: usize) -> impl Iterator<Item = &Subscriber> {
+        let all = self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| &self.by_id[id]);
+        all.filter(|it| !it.subscription.browses && it.role != Some(ConsumerRole::Passive))
     }
 
     /// Ends the links of a deleted queue's consumers.
@@ -158,10 +167,40 @@ impl Consumers<'_> {
             _ => Input::Unsubscribe { consumer, lost: reason != CloseReason::Clean },
         };
         self.driver.apply(self.cx, subscriber.slot, input);
+        if reason != CloseReason::Shutdown {
+            self.on_role_ended(subscriber.slot, subscriber.role);
+        }
         let id = self.driver.slots[subscriber.slot].id();
         if id.kind() == QueueKind::Subscription {
             self.cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
         }
+    }
+
+    pub(super) fn set_role(&mut self, consumer: ConsumerId, role: ConsumerRole) {
+        if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
+            let (slot, former) = (subscriber.slot, subscriber.role.replace(role));
+            self.on_role_ended(slot, former);
+        }
+    }
+
+    fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
+        if role.is_some_and(|role| role != ConsumerRole::Passive)
+            && self.driver.subscribers.active(slot).next().is_none()
+        {
+            self.cx.outbox.send(REGISTRY, AgentMail::Unused(self.driver.slots[slot].id()).into());
+        }
+    }
+
+    pub(crate) fn census(&self, queue: QueueId) -> Option<Census> {
+        let slot = self.driver.slots.find(queue)?;
+        let (queue, active) = (&self.driver.slots[slot], || self.driver.subscribers.active(slot));
+        Some(Census {
+            messages: queue.ready(),
+            depth: queue.stats().depth,
+            consumers: active().count() as u64,
+            has_sole_consumer: active().any(|it| it.role == Some(ConsumerRole::Sole)),
+            is_recent: false,
+        })
     }
 
     pub(super) fn set_credit(&mut self, consumer: ConsumerId, limit: u64, further: u32, drain: bool) {

@@ -8,7 +8,7 @@ use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, Window};
+use crate::links::{Broker, Consumer, Control, DeliveryId, Holder, Settlement, TxnWork, UNCONVERTIBLE, Window};
 use crate::mail::{Answer, CloseReason, Deliver, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, TxnId};
@@ -393,7 +393,7 @@ impl Pump {
     /// Dead-letters a message that the consumer's protocol cannot carry. A browser only skips it.
     #[cold]
     fn reject(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>, why: &Error) {
-        let detail = format!("cannot be converted: {}", why.text);
+        let detail = format!("{UNCONVERTIBLE}: {}", why.text);
         broker.log(Level::Warn, self.consumer.state().link.connection, format!("message {} {detail}", key.sequence));
         self.consumer.end_with(broker, key, id, Outcome::Reject { detail });
     }

@@ -132,7 +132,7 @@ impl Owners {
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
                 .on_event(event, |broker, id, event| connections.notify(broker, id, event)),
-            Service::Requests | Service::Advisories => {
+            Service::Requests | Service::Advisories | Service::Declarations => {
                 connections.agent.on_service_event(&mut self.broker(), service, event)
             }
             Service::Management => self.admin.management.on_event(&mut self.cx, event),

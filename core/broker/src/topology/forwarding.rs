@@ -4,7 +4,7 @@ use super::check_new_name;
 use crate::command::ForwardingRule;
 use crate::mail::MAX_MEMBERS;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, Pattern, QueueName, SCHEDULER_QUEUE, SortedMap, SortedSet};
+use packhorse_model::{Address, Pattern, QueueName, SortedMap, SortedSet, is_system_queue};
 use packhorse_selector::Selector;
 
 const MAX_RULES: usize = 10_000;
@@ -78,7 +78,7 @@ impl Rule {
         self.from.kind() == address.kind()
             && pattern.matches(address.name().as_str())
             && !address.name().is_temporary()
-            && address.name().as_str() != SCHEDULER_QUEUE
+            && !is_system_queue(address.name().as_str())
     }
 }
 

@@ -117,8 +117,8 @@ impl Topology {
     }
 
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
-        if queue.name.as_str() == packhorse_model::SCHEDULER_QUEUE {
-            // A schedule whose destination refuses the message is tried again every second.
+        if packhorse_model::is_system_queue(queue.name.as_str()) {
+            // A message that its destination refuses is tried again every second.
             let mut policy = Policy::from(QueueSettings { delivery_limit: 0, ..QueueSettings::default() });
             policy.redelivery_delay_ms = 1_000;
             return policy;
@@ -236,7 +236,8 @@ impl Topology {
         };
         let is_allowed = |name: &&QueueName| {
             let chooser = self.chooser(source, if reason == Reason::Expired { "expiry" } else { "dead_letter" });
-            !self.policies.targets.contains(&((*name).clone(), source))
+            name.as_str() == packhorse_model::REROUTING_QUEUE
+                || !self.policies.targets.contains(&((*name).clone(), source))
                 || chooser
                     .and_then(|name| cx.access.user(name))
                     .is_none_or(|user| user.rights(name.as_str()).contains(Right::Send))

@@ -8,7 +8,7 @@ use super::forwarding::{Rule, Rules};
 use crate::catalog::Change;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, Kind, TopologyMail};
+use crate::mail::{AgentMail, Body, Kind, TopologyMail};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 
 /// Prefixes that a link always interprets if the queue behind them exists.
@@ -35,6 +35,11 @@ impl Topology {
         &self.forwarding
     }
 
+    #[inline]
+    pub(crate) fn exchanges(&self) -> &super::exchanges::Exchanges {
+        &self.exchanges
+    }
+
     /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in force.
     pub(crate) fn define_route(&mut self, cx: &mut Context, kind: Kind, name: &str, value: Option<Vec<u8>>) {
         cx.define(kind, name, value, Change::Explicit);
@@ -47,11 +52,16 @@ impl Topology {
         cx.outbox
             .send_to_others(|| Body::Topology(TopologyMail::Route { kind, name: name.into(), value: value.clone() }));
         self.apply_route(kind, name, value.as_deref());
+        if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
+            cx.outbox.post(AgentMail::Redeclared(name).into());
+        }
     }
 
     pub(crate) fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
         if kind == Kind::Forward {
             self.forwarding.set(name, value.and_then(|value| Rule::decode(name, value)));
+        } else {
+            self.exchanges.apply(kind, name, value);
         }
     }
 

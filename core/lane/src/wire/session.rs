@@ -77,7 +77,7 @@ impl Terms {
     pub fn covers(&self, queue: &QueueName) -> bool {
         self.include.matches(queue.as_str())
             && !self.exclude.matches(queue.as_str())
-            && (self.bridge.is_none() || queue.as_str() != packhorse_model::SCHEDULER_QUEUE)
+            && (self.bridge.is_none() || !packhorse_model::is_system_queue(queue.as_str()))
     }
 
     /// Returns the same terms, seen from the other side.

@@ -7,7 +7,7 @@ use crate::problem::Problem;
 use crate::{forwards, network, settings_json};
 use futures_util::future::try_join_all;
 use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
-use packhorse_model::{Address, QueueName, SCHEDULER_QUEUE, ShardId, SortedMap};
+use packhorse_model::{Address, QueueName, ShardId, SortedMap, is_system_queue};
 use serde_json::{Map, Value, json};
 
 /// Returns everything that outlasts a restart and is not from the configuration file.
@@ -43,7 +43,7 @@ async fn queue_states(app: &App) -> Result<SortedMap<String, QueueState>, Proble
             let reply = app.gateway.ask(shard, Command::QueueList { after, limit: CONCURRENT }).await?;
             let Reply::Queues(mut page) = reply else { return Err(refusal(reply)) };
             after = page.queues.last().filter(|_| page.more).map(|last| last.name.clone());
-            page.queues.retain(|queue| !queue.id.is_transient() && queue.name != SCHEDULER_QUEUE);
+            page.queues.retain(|queue| !queue.id.is_transient() && !is_system_queue(&queue.name));
             let paused = pause::among(app, page.queues.iter().map(|queue| queue.id).collect()).await?;
             let show = |name: &str| ask(app, Command::Settings(SettingsCommand::Show { name: name.into() }));
             let shows: Vec<_> = page.queues.iter().map(|queue| show(&queue.name)).collect();

@@ -209,6 +209,7 @@ impl Connection {
             | links::Event::AccessChanged
             | links::Event::ClientId(_)
             | links::Event::Advice(_)
+            | links::Event::Declared(..)
             | links::Event::Directory(_) => {}
             links::Event::Superseded => {
                 let why = "another connection of the same client session asks for a commit's outcome";

@@ -130,6 +130,7 @@ impl Connection {
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
+            Event::Declared(..) => {}
             Event::Advice(advice) => self.on_advice(broker, &advice),
             Event::Directory(event) => {
                 if let DirectoryEvent::Ordinary { name, is_topic: false, exists: true } = &event {

@@ -5,7 +5,7 @@ use crate::content::classic::{Primitive, map_message};
 use crate::links::Broker;
 use crate::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest, hex};
 use packhorse_access::Role;
-use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SCHEDULER_QUEUE, SortedMap};
+use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
 
 /// The numbers of a row that are sums. The age of the oldest message, the largest of which counts, precedes them.
 const SUMS: [&str; 9] = [
@@ -68,7 +68,7 @@ pub(super) fn add_rows(broker: &Broker<'_>, Inventory { query, user, rows, .. }:
                 }
         });
         let shown = |_| (DESTINATION.into(), format!("{}://{name}", if is_topic { "topic" } else { "queue" }));
-        (is_wanted && name != SCHEDULER_QUEUE && id.kind() != QueueKind::Forwarder && is_visible(broker, user, name))
+        (is_wanted && !is_system_queue(name) && id.kind() != QueueKind::Forwarder && is_visible(broker, user, name))
             .then(|| Vec::from_iter(wanted.iter().map(shown)))
     };
     for (texts, queue) in broker.queues.iter().filter_map(|queue| Some((row_of(queue.id())?, queue))) {

@@ -100,6 +100,10 @@ impl Broker<'_> {
             Addressee::One(to) => Vec::from_iter(self.address_of(to)),
             Addressee::Several(addresses) => addresses.clone(),
             Addressee::Service(_) => Vec::new(),
+            Addressee::Routed(routes) => {
+                routes.iter().filter_map(|route| self.topology.address_of(route.queue)).collect()
+            }
+            Addressee::Exchange(to) => self.addresses().possible_queues(&to.0, &to.1),
         }
     }
 
@@ -117,7 +121,9 @@ impl Producer {
     /// Returns how many queues may get the message that is arriving.
     pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
         let own = Addressee::One(Recipient::Found(self.route));
-        let sources = broker.addresses_of(self.relay.as_ref().and_then(|relay| relay.next.as_ref()).unwrap_or(&own));
+        let sources = broker.addresses_of(
+            self.relay.as_ref().and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref())).unwrap_or(&own),
+        );
         if sources.is_empty() { 1 } else { broker.topology.forwarding().expand(&sources, |_| None).len() }
     }
 
@@ -184,7 +190,12 @@ impl Producer {
 
     /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
     /// messages. So the copies get an id that is derived from both.
-    fn identify_copies(&self, broker: &Broker<'_>, source: &Address, message: &Publish<'_>) -> Option<Identity> {
+    pub(super) fn identify_copies(
+        &self,
+        broker: &Broker<'_>,
+        source: &Address,
+        message: &Publish<'_>,
+    ) -> Option<Identity> {
         let (id, number) = match message.identity {
             _ if broker.cx.config.duplicate_ids.max == 0 => return None,
             Some(Identity::Id(id)) => (id.0, 0),
@@ -293,7 +304,7 @@ impl Producer {
     }
 
     /// Returns at least the part of the arriving message that precedes its body.
-    fn fields_of<'a>(&'a self, message: &'a Publish<'_>) -> &'a [u8] {
+    pub(super) fn fields_of<'a>(&'a self, message: &'a Publish<'_>) -> &'a [u8] {
         message.payload.bytes().or(self.upload.as_ref().map(|upload| &*upload.fields)).unwrap_or_default()
     }
 }

@@ -1,0 +1,364 @@
+//! The life cycle of the queues of AMQP 0-9-1.
+//!
+//! The tasks for one name run one at a time, so that a declaration never confirms a queue that is about to be deleted. A
+//! task asks every node for its [`Census`], because messages and consumers can be anywhere.
+
+use super::leases::Leases;
+use super::{DECLARATION_COMMANDS, DECLARATION_LINK};
+use crate::command::{Command, RefusalKind, Reply};
+use crate::error::{Error, ErrorKind};
+use crate::links::Broker;
+use crate::mail::{
+    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue, ExchangeChange, Kind, LinkRef,
+    LinksMail, Principal, QueueAction, REGISTRY, Receipt, Service, ServiceEvent,
+};
+use crate::storage::Due;
+use crate::topology::{ExchangeEditor, Waiter, check_equivalent, missing};
+use packhorse_access::Right;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, is_system_queue};
+
+const CENSUS_TIMEOUT_MS: u64 = 5_000;
+const PURGE_TIMEOUT_MS: u64 = 600_000;
+
+struct Task {
+    name: QueueName,
+    action: QueueAction,
+    /// `None` for the broker's own tasks.
+    client: Option<LinkRef>,
+    user: Principal,
+    census: Census,
+    unanswered: usize,
+    /// A node is missing from the census.
+    is_partial: bool,
+}
+
+/// What a task does next.
+enum Step {
+    Count,
+    /// Without force, it fails if a message or a consumer has arrived since the census.
+    Delete {
+        force: bool,
+    },
+    AwaitCreation,
+    Done,
+}
+
+#[derive(Default)]
+pub(super) struct Declarations {
+    pub(super) leases: Leases,
+    tasks: SortedMap<u64, Task>,
+    /// The first task of each name is running.
+    order: SortedSet<(QueueName, u64)>,
+    /// The purges that nodes have asked of this one.
+    purges: SortedMap<u64, Caller>,
+    last_id: u64,
+    has_started: bool,
+}
+
+fn editor<'a>(broker: &'a mut Broker<'_>) -> ExchangeEditor<'a> {
+    ExchangeEditor { cx: broker.cx, topology: broker.topology }
+}
+
+fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
+    let id = broker.topology.directory().by_name(name.as_str())?.id;
+    (id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str())).then_some(id)
+}
+
+fn answer(broker: &mut Broker<'_>, link: LinkRef, result: Result<Census, Error>, may_have_changed: bool) {
+    let mail = Body::Links(LinksMail::Declared(link, result.into()));
+    if may_have_changed {
+        broker.cx.when_defined(Due::mail(link.shard, mail))
+    } else {
+        broker.cx.outbox.send(link.shard, mail)
+    }
+}
+
+impl Task {
+    fn new(name: QueueName, action: QueueAction) -> Task {
+        Task {
+            name,
+            action,
+            client: None,
+            user: Principal::System,
+            census: Census::default(),
+            unanswered: 0,
+            is_partial: false,
+        }
+    }
+
+    fn begin(&self, broker: &mut Broker<'_>, id: u64) -> Result<Step, Error> {
+        let (name, queue) = (self.name.as_str(), find(broker, &self.name));
+        let declared = broker.topology.exchanges().queues().get(name).cloned();
+        if let QueueAction::Release(closed) = self.action {
+            let is_over = |(node, (run, connection))| {
+                let is_current = run == broker.cx.incarnation;
+                node == broker.env().id && closed.map_or(!is_current, |closed| is_current && closed == connection)
+            };
+            return Ok(if declared.and_then(|it| it.owner).is_some_and(is_over) {
+                Step::Delete { force: true }
+            } else {
+                Step::Done
+            });
+        }
+        editor(broker).authorize_any(&self.user, name)?;
+        self.client
+            .filter(|_| queue.is_some())
+            .map_or(Ok(()), |link| broker.addresses().check_not_exclusive(link, name))?;
+        let authorize = |right| broker.cx.access.authorize(&self.user, right, name);
+        match (&self.action, queue) {
+            (QueueAction::Declare(new, own), None) => return self.create(broker, id, new, own),
+            (QueueAction::Delete { .. }, None) => return Ok(Step::Done),
+            (_, None) => return Err(missing("queue", name)),
+            (QueueAction::Declare(new, _), _) => compare(name, new, declared)?,
+            (QueueAction::Consume, _) => authorize(Right::Receive)?,
+            // A consumer could take all of the messages anyway.
+            (QueueAction::Purge, _) => authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?,
+            (QueueAction::Delete { .. }, Some(queue)) => {
+                let is_own = declared.is_some() && broker.topology.creator(queue) == self.user.user();
+                if !is_own || authorize(Right::Create).and(authorize(Right::Receive)).is_err() {
+                    authorize(Right::Delete)?;
+                }
+            }
+            (QueueAction::Collect, _) if declared.is_none_or(|it| !it.auto_delete) => return Ok(Step::Done),
+            _ => {}
+        }
+        Ok(Step::Count)
+    }
+
+    fn create(&self, broker: &mut Broker<'_>, id: u64, new: &DeclaredQueue, own: &PolicyPatch) -> Result<Step, Error> {
+        let (Task { user, .. }, name) = (self, self.name.as_str());
+        broker.cx.access.authorize(user, Right::Create, name)?;
+        if broker.topology.directory().by_name(name).is_some() {
+            return Err(Error::new(
+                ErrorKind::Unauthorized,
+                format!("the name '{name}' is reserved for a queue of the broker"),
+            ));
+        }
+        if let Some((exchange, key)) = new.dead_letter_route() {
+            broker.cx.access.authorize(user, Right::Receive, name)?;
+            broker.cx.access.authorize(
+                user,
+                Right::Send,
+                if exchange.is_empty() { key.unwrap_or(name) } else { exchange },
+            )?;
+        }
+        let waiter = Waiter::Receipt(Receipt { link: DECLARATION_LINK, tag: id });
+        if broker.topology.declare(broker.cx, user, self.name.clone(), own.clone(), waiter)? {
+            // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead of their queue instead.
+            if broker.cx.network.cluster.is_none() {
+                editor(broker).forget_queue(name);
+            }
+            let record = DeclaredQueue { creator: user.for_other_node(), ..new.clone() }.encode();
+            broker.topology.define_route(broker.cx, Kind::DeclaredQueue, name, Some(record));
+        }
+        Ok(Step::AwaitCreation)
+    }
+
+    fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
+        let Census { depth, consumers, is_recent, .. } = self.census;
+        let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue '{}' in vhost '/' {why}", self.name)));
+        Ok(match self.action {
+            QueueAction::Inspect | QueueAction::Declare(..) | QueueAction::Consume => {
+                leases.renew(broker, &self.name, false);
+                Step::Done
+            }
+            QueueAction::Delete { if_unused: false, if_empty: false } => Step::Delete { force: true },
+            _ if self.is_partial => return refuse("has a part that is unreachable, or in a prepared transaction"),
+            QueueAction::Delete { if_unused: true, .. } if consumers > 0 => return refuse("in use"),
+            QueueAction::Delete { if_empty: true, .. } if depth > 0 => return refuse("not empty"),
+            QueueAction::Delete { if_empty, .. } => Step::Delete { force: !if_empty || consumers > 0 },
+            QueueAction::Collect if consumers == 0 => Step::Delete { force: true },
+            QueueAction::Expire if leases.review(broker, &self.name, consumers > 0) && !is_recent => {
+                Step::Delete { force: true }
+            }
+            _ => Step::Done,
+        })
+    }
+}
+
+/// A queue that another protocol has created counts as one without arguments.
+fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Result<(), Error> {
+    let old = old.unwrap_or(DeclaredQueue { durable: new.durable, ..DeclaredQueue::default() });
+    let both = [new, &old];
+    check_equivalent("queue", name, "exclusive", both.map(|it| Some(it.owner.is_some())))
+        .map_err(|error| Error { kind: ErrorKind::Locked, ..error })?;
+    check_equivalent("queue", name, "durable", both.map(|it| Some(it.durable && it.owner.is_none())))?;
+    check_equivalent("queue", name, "auto_delete", both.map(|it| Some(it.auto_delete)))?;
+    both.iter()
+        .flat_map(|it| &it.arguments)
+        .try_for_each(|(key, _)| check_equivalent("queue", name, key, both.map(|it| it.argument(key))))
+}
+
+impl Declarations {
+    pub(super) fn len(&self) -> usize {
+        self.tasks.len() + self.purges.len()
+    }
+
+    pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
+        if broker.cx.shard() == REGISTRY && !std::mem::replace(&mut self.has_started, true) {
+            for name in
+                Vec::from_iter(broker.topology.exchanges().queues().keys().flat_map(|name| QueueName::new(name)))
+            {
+                self.leases.renew(broker, &name, false);
+                self.add(broker, Task::new(name, QueueAction::Release(None)));
+            }
+        }
+    }
+
+    pub(super) fn on_request(&mut self, broker: &mut Broker<'_>, link: LinkRef, user: Principal, request: Declaration) {
+        match request {
+            Declaration::Queue(name, action) => {
+                self.add(broker, Task { client: Some(link), user, ..Task::new(name, action) })
+            }
+            Declaration::Release => {
+                let declaring =
+                    self.tasks.values().filter(|task| task.client == Some(link)).map(|task| task.name.clone());
+                let owned = broker.topology.exchanges().owned_by(link.connection.0).flat_map(QueueName::new);
+                for name in Vec::from_iter(owned.chain(declaring)) {
+                    self.add(broker, Task::new(name, QueueAction::Release(Some(link.connection.0))));
+                }
+                answer(broker, link, Ok(Census::default()), true);
+            }
+            Declaration::Exchange(change) => {
+                let is_free = match &change {
+                    ExchangeChange::Bind(it) | ExchangeChange::Unbind(it) if !it.to_exchange => {
+                        broker.addresses().check_not_exclusive(link, &it.destination)
+                    }
+                    _ => Ok(()),
+                };
+                let result = is_free.and_then(|()| editor(broker).change(&user, change));
+                answer(broker, link, result.map(|()| Census::default()), true);
+            }
+        }
+    }
+
+    pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
+        if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            self.leases.renew(broker, &name, false);
+            self.add(broker, Task::new(name, QueueAction::Collect));
+        }
+    }
+
+    fn draw_id(&mut self) -> u64 {
+        self.last_id += 1;
+        DECLARATION_COMMANDS + self.last_id
+    }
+
+    fn first_of(&self, name: &QueueName) -> Option<u64> {
+        self.order.range((name.clone(), 0)..=(name.clone(), u64::MAX)).next().map(|(_, id)| *id)
+    }
+
+    fn add(&mut self, broker: &mut Broker<'_>, task: Task) {
+        let id = self.draw_id();
+        let step = self.first_of(&task.name).is_none().then(|| task.begin(broker, id));
+        self.order.insert((task.name.clone(), id));
+        self.tasks.insert(id, task);
+        step.into_iter().for_each(|step| self.advance(broker, id, step));
+    }
+
+    /// Takes a step. When the task ends, the next one for its name begins.
+    fn advance(&mut self, broker: &mut Broker<'_>, mut id: u64, mut step: Result<Step, Error>) {
+        while let Some(task) = self.tasks.get_mut(&id) {
+            let name = task.name.clone();
+            match step {
+                Ok(Step::AwaitCreation) => return,
+                Ok(Step::Count) => {
+                    let nodes = Vec::from_iter(broker.cx.members.others.keys().copied().chain([broker.env().id]));
+                    let purges = matches!(task.action, QueueAction::Purge);
+                    let (timeout_ms, payload) =
+                        (if purges { PURGE_TIMEOUT_MS } else { CENSUS_TIMEOUT_MS }, (name, purges).encode());
+                    (task.unanswered, task.is_partial) =
+                        (nodes.len(), broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete);
+                    return nodes
+                        .into_iter()
+                        .for_each(|node| broker.cx.call(node, Service::Declarations, id, timeout_ms, payload.clone()));
+                }
+                Ok(Step::Delete { force }) => {
+                    let command = Command::QueueDelete { name: Address::Queue(name).qualified(), force, by: None };
+                    return broker.cx.outbox.post(CommandStep::Run(command).of(id));
+                }
+                Ok(Step::Done) | Err(_) => {}
+            }
+            if let Some(link) = task.client {
+                answer(
+                    broker,
+                    link,
+                    step.map(|_| task.census),
+                    matches!(task.action, QueueAction::Declare(..) | QueueAction::Delete { .. }),
+                );
+            }
+            self.tasks.remove(&id);
+            self.order.remove(&(name.clone(), id));
+            let Some(next) = self.first_of(&name) else { return };
+            (id, step) = (next, self.tasks[&next].begin(broker, next));
+        }
+    }
+
+    /// Something else may have created the queue first, so the declaration is compared with it.
+    pub(super) fn on_created(&mut self, broker: &mut Broker<'_>, answer: Answer) {
+        match answer {
+            Answer::Settled { tag } if let Some(task) = self.tasks.get(&tag) => {
+                let step = task.begin(broker, tag);
+                self.advance(broker, tag, step);
+            }
+            Answer::Rejected { tag, error } => self.advance(broker, tag, Err(error)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
+        match (self.purges.remove(&id), reply) {
+            (Some(caller), Reply::Purged { messages }) => {
+                broker.cx.respond(caller, Census { messages, ..Census::default() }.encode())
+            }
+            (Some(caller), _) => broker.cx.respond(caller, Vec::new()),
+            (None, Reply::Refused(refusal)) if refusal.kind != RefusalKind::NotFound => {
+                self.advance(broker, id, Err(Error::new(ErrorKind::Invalid, refusal.detail)))
+            }
+            (None, _) => self.advance(broker, id, Ok(Step::Done)),
+        }
+    }
+
+    pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
+        match event {
+            ServiceEvent::Timer(_) => {
+                while let Some(name) = self.leases.pop_due(broker) {
+                    if self.first_of(&name).is_none() {
+                        self.add(broker, Task::new(name, QueueAction::Expire));
+                    }
+                }
+            }
+            ServiceEvent::Request(caller, payload) => match <(QueueName, bool)>::get(&mut &*payload)
+                .map(|(name, purges)| (find(broker, &name), name, purges))
+            {
+                Err(_) => broker.cx.respond(caller, Vec::new()),
+                Ok((None, ..)) => broker.cx.respond(caller, Census::default().encode()),
+                Ok((Some(_), name, true)) => {
+                    let (id, command) =
+                        (self.draw_id(), Command::QueuePurge { name: Address::Queue(name).qualified(), by: None });
+                    self.purges.insert(id, caller);
+                    broker.cx.outbox.post(CommandStep::Run(command).of(id));
+                }
+                Ok((Some(queue), name, false)) => {
+                    let census = Census { is_recent: self.leases.is_recent(broker, &name), ..Census::default() };
+                    broker
+                        .cx
+                        .outbox
+                        .send(broker.cx.outbox.owner(queue), AgentMail::Count(caller, queue, census).into());
+                }
+            },
+            ServiceEvent::Response { token, result, .. } if let Some(task) = self.tasks.get_mut(&token) => {
+                let part = result.ok().and_then(|payload| Census::get(&mut &*payload).ok());
+                task.is_partial |= part.is_none();
+                task.census.add(part.unwrap_or_default());
+                task.unanswered -= 1;
+                if task.unanswered == 0 {
+                    let step = task.conclude(broker, &mut self.leases);
+                    self.advance(broker, token, step);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The exchanges, bindings and queues of AMQP 0-9-1, and the requests that change them.
+
+use bytes::Bytes;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{BrokerId, PolicyPatch, QueueName};
+
+wire_enum! {
+    #[derive(Copy, Default)]
+    pub(crate) enum ExchangeKind {
+        #[default]
+        0 => Direct,
+        1 => Fanout,
+        2 => Topic,
+        3 => Headers,
+    }
+}
+
+impl ExchangeKind {
+    pub(crate) fn name(self) -> &'static str {
+        ["direct", "fanout", "topic", "headers"][self as usize]
+    }
+
+    pub(crate) fn by_name(name: &str) -> Option<ExchangeKind> {
+        use ExchangeKind::{Direct, Fanout, Headers, Topic};
+        [Direct, Fanout, Topic, Headers].into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+wire_struct! {
+    #[derive(Default)]
+    pub(crate) struct Exchange {
+        pub(crate) kind: ExchangeKind,
+        /// It honors the header `x-delay`.
+        pub(crate) delays: bool,
+        /// Only compared between declarations, because every exchange is stored.
+        pub(crate) durable: bool,
+        /// It ends with its last binding.
+        pub(crate) auto_delete: bool,
+        /// Only other exchanges and dead letters reach it.
+        pub(crate) internal: bool,
+        pub(crate) alternate: Option<String>,
+        pub(crate) creator: Option<String>,
+    }
+}
+
+wire_struct! {
+    #[derive(Default, PartialOrd, Ord)]
+    pub(crate) struct ExchangeBinding {
+        pub(crate) source: String,
+        pub(crate) to_exchange: bool,
+        pub(crate) destination: String,
+        pub(crate) key: String,
+        /// A field table, sorted by name.
+        pub(crate) arguments: Bytes,
+    }
+}
+
+wire_struct! {
+    /// What a declaration says about a queue beyond its settings.
+    #[derive(Default)]
+    pub(crate) struct DeclaredQueue {
+        pub(crate) durable: bool,
+        /// It ends with its last consumer.
+        pub(crate) auto_delete: bool,
+        /// For an exclusive queue: the node, its run and the connection.
+        pub(crate) owner: Option<(BrokerId, (u64, u64))>,
+        /// The arguments that have an effect, as text.
+        pub(crate) arguments: Vec<(String, String)>,
+        /// See [`super::Principal::for_other_node`].
+        pub(crate) creator: Option<String>,
+    }
+}
+
+impl DeclaredQueue {
+    pub(crate) fn argument(&self, name: &str) -> Option<&str> {
+        self.arguments.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        self.argument("x-expires")?.parse().ok()
+    }
+
+    /// Returns the exchange for dead letters, and the routing key that replaces theirs.
+    pub(crate) fn dead_letter_route(&self) -> Option<(&str, Option<&str>)> {
+        Some((self.argument("x-dead-letter-exchange")?, self.argument("x-dead-letter-routing-key")))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum ExchangeChange {
+    /// Only checks that the exchange exists.
+    Inspect(String),
+    Declare(String, Exchange),
+    Delete {
+        name: String,
+        if_unused: bool,
+    },
+    Bind(ExchangeBinding),
+    Unbind(ExchangeBinding),
+}
+
+#[derive(Debug)]
+pub(crate) enum QueueAction {
+    Inspect,
+    Declare(DeclaredQueue, PolicyPatch),
+    /// As `Inspect`, for a client that is about to receive.
+    Consume,
+    Purge,
+    Delete {
+        if_unused: bool,
+        if_empty: bool,
+    },
+    /// Deletes the queue if it is exclusive to this connection, or without one, to an earlier run of this node.
+    Release(Option<u64>),
+    /// Deletes an auto-delete queue that has no consumers.
+    Collect,
+    /// Deletes a queue that no node has used for its `x-expires`.
+    Expire,
+}
+
+/// A request that `Event::Declared` answers.
+#[derive(Debug)]
+pub(crate) enum Declaration {
+    Exchange(ExchangeChange),
+    Queue(QueueName, QueueAction),
+    /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the answer does not.
+    Release,
+}
+
+wire_struct! {
+    /// The state of a queue on one node, or on all.
+    #[derive(Copy, Default)]
+    pub(crate) struct Census {
+        /// The messages that are ready, or that were purged.
+        pub(crate) messages: u64,
+        pub(crate) depth: u64,
+        pub(crate) consumers: u64,
+        pub(crate) has_sole_consumer: bool,
+        /// Its `x-expires` has not passed since its last use.
+        pub(crate) is_recent: bool,
+    }
+}
+
+impl Census {
+    pub(crate) fn add(&mut self, other: Census) {
+        self.messages += other.messages;
+        self.depth += other.depth;
+        self.consumers += other.consumers;
+        self.has_sole_consumer |= other.has_sole_consumer;
+        self.is_recent |= other.is_recent;
+    }
+}
+
+/// How a consumer of AMQP 0-9-1 counts in a [`Census`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConsumerRole {
+    Shared,
+    /// It admits no other.
+    Sole,
+    /// It does not count, and only serves `basic.get` or holds unacknowledged messages.
+    Passive,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_lane::wire::Wire;
+
+    #[test]
+    fn the_first_stored_formats_still_open() {
+        let exchange =
+            Exchange { kind: ExchangeKind::Topic, durable: true, alternate: Some("a".into()), ..Exchange::default() };
+        assert_eq!(Exchange::decode(b"\x02\0\x01\0\0\x01\0\0\0\x01a\0"), Ok(exchange));
+        let binding =
+            ExchangeBinding { source: "e".into(), destination: "q".into(), key: "k".into(), ..Default::default() };
+        assert_eq!(ExchangeBinding::decode(b"\0\0\0\x01e\0\0\0\0\x01q\0\0\0\x01k\0\0\0\0"), Ok(binding));
+        let queue = DeclaredQueue::decode(b"\x01\0\0\0\0\0\x01\0\0\0\x09x-expires\0\0\0\x015\0").unwrap();
+        assert_eq!((queue.durable, queue.auto_delete, queue.expires_ms()), (true, false, Some(5)));
+    }
+}

@@ -1,0 +1,221 @@
+//! Checks and records changes of exchanges and bindings, on the registry.
+//!
+//! Client libraries and applications recognize RabbitMQ's wording in some errors, so these begin as they do there.
+
+use super::Topology;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Exchange, ExchangeBinding, ExchangeChange, ExchangeKind, Kind, Principal};
+use packhorse_access::Right;
+use packhorse_amqp091::Table;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{DuplicateId, QueueKind, QueueName, is_system_queue};
+use std::sync::Arc;
+
+const MAX_EXCHANGES: usize = 100_000;
+/// The estimated memory of all bindings on each shard.
+const MAX_BINDING_BYTES: usize = 256 << 20;
+const MAX_ARGUMENT_BYTES: usize = 2048;
+
+pub(crate) struct ExchangeEditor<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) topology: &'a mut Topology,
+}
+
+pub(crate) fn missing(what: &str, name: &str) -> Error {
+    Error::new(ErrorKind::NotFound, format!("no {what} '{}' in vhost '/'", name.escape_debug()))
+}
+
+/// Fails if a declaration differs from what exists.
+pub(crate) fn check_equivalent(
+    what: &str,
+    name: &str,
+    field: &str,
+    [received, current]: [Option<impl ToString>; 2],
+) -> Result<(), Error> {
+    let [received, current] =
+        [received, current].map(|value| value.map_or("none".into(), |it| format!("'{}'", it.to_string())));
+    let text = || {
+        format!(
+            "inequivalent arg '{field}' for {what} '{name}' in vhost '/': received {received} but current is {current}"
+        )
+    };
+    if received == current { Ok(()) } else { Err(Error::new(ErrorKind::Invalid, text())) }
+}
+
+fn check_not_default(name: &str) -> Result<(), Error> {
+    if name.is_empty() {
+        Err(Error::new(ErrorKind::Unauthorized, "operation not permitted on the default exchange"))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_not_reserved(name: &str) -> Result<(), Error> {
+    if name.starts_with("amq.") {
+        return Err(Error::new(
+            ErrorKind::Unauthorized,
+            format!("exchange name '{name}' contains reserved prefix 'amq.*'"),
+        ));
+    }
+    check_not_default(name)
+}
+
+fn record_name(binding: &ExchangeBinding) -> String {
+    format!("{:032x}", u128::from_be_bytes(DuplicateId::of(&binding.encode()).0))
+}
+
+impl ExchangeEditor<'_> {
+    pub(crate) fn change(&mut self, user: &Principal, change: ExchangeChange) -> Result<(), Error> {
+        match change {
+            ExchangeChange::Inspect(name) => {
+                check_not_default(&name)?;
+                self.authorize_any(user, &name)?;
+                self.find(&name).map(drop)
+            }
+            ExchangeChange::Declare(name, exchange) => self.declare(user, &name, exchange),
+            ExchangeChange::Delete { name, if_unused } => {
+                check_not_reserved(&name)?;
+                let is_own =
+                    self.find(&name).ok().is_none_or(|it| it.creator.as_deref() == user.user().map(|name| &**name));
+                self.cx.access.authorize(user, Right::Delete, &name).or_else(|error| {
+                    if is_own { self.cx.access.authorize(user, Right::Create, &name) } else { Err(error) }
+                })?;
+                if if_unused && self.topology.exchanges.bindings_from(&name).next().is_some() {
+                    return Err(Error::new(ErrorKind::Invalid, format!("exchange '{name}' in vhost '/' in use")));
+                }
+                let bindings = self.remove(&name);
+                self.unbind(bindings);
+                Ok(())
+            }
+            ExchangeChange::Bind(binding) => self.authorize_binding(user, &binding).and_then(|()| self.bind(&binding)),
+            ExchangeChange::Unbind(binding) => {
+                self.authorize_binding(user, &binding).map(|()| self.unbind(vec![binding.into()]))
+            }
+        }
+    }
+
+    /// Whoever may use a name may also learn whether it exists, and declare it again.
+    pub(crate) fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
+        if self.cx.access.rights(user, name).is_empty() {
+            self.cx.access.authorize(user, Right::Create, name)?;
+        }
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Result<&Exchange, Error> {
+        self.topology.exchanges.all().get(name).ok_or_else(|| missing("exchange", name))
+    }
+
+    fn declare(&mut self, user: &Principal, name: &str, new: Exchange) -> Result<(), Error> {
+        self.authorize_any(user, name)?;
+        if let Ok(old) = self.find(name) {
+            let both = [&new, old];
+            check_equivalent(
+                "exchange",
+                name,
+                "type",
+                both.map(|it| Some(if it.delays { "x-delayed-message" } else { it.kind.name() })),
+            )?;
+            check_equivalent("exchange", name, "x-delayed-type", both.map(|it| Some(it.kind.name())))?;
+            check_equivalent("exchange", name, "durable", both.map(|it| Some(it.durable)))?;
+            check_equivalent("exchange", name, "auto_delete", both.map(|it| Some(it.auto_delete)))?;
+            check_equivalent("exchange", name, "internal", both.map(|it| Some(it.internal)))?;
+            return check_equivalent("exchange", name, "alternate-exchange", both.map(|it| it.alternate.as_ref()));
+        }
+        check_not_reserved(name)?;
+        self.cx.access.authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
+        if let Some(alternate) = &new.alternate {
+            check_not_default(alternate)?;
+            self.cx.access.authorize(user, Right::Receive, name)?;
+            self.cx.access.authorize(user, Right::Send, QueueName::new(alternate)?.as_str())?;
+        }
+        if self.topology.exchanges.all().len() >= MAX_EXCHANGES {
+            return Err(Error::new(
+                ErrorKind::Limit,
+                format!("cannot create exchange '{name}': there can be at most {MAX_EXCHANGES}"),
+            ));
+        }
+        self.create(Kind::Exchange, name, Exchange { creator: user.user().map(Arc::to_string), ..new }.encode())
+    }
+
+    fn create(&mut self, kind: Kind, name: &str, value: Vec<u8>) -> Result<(), Error> {
+        if self.cx.storage.pressure().low_space {
+            return Err(Error::disk_full());
+        }
+        self.topology.define_route(self.cx, kind, name, Some(value));
+        Ok(())
+    }
+
+    fn authorize_binding(&self, user: &Principal, binding: &ExchangeBinding) -> Result<(), Error> {
+        check_not_default(&binding.source).and(check_not_default(&binding.destination))?;
+        self.cx.access.authorize(user, Right::Receive, &binding.source)?;
+        Ok(self.cx.access.authorize(user, Right::Send, &binding.destination)?)
+    }
+
+    fn bind(&mut self, binding: &ExchangeBinding) -> Result<(), Error> {
+        let (kind, to, name) = (self.find(&binding.source)?.kind, &binding.destination, record_name(binding));
+        let queue =
+            self.topology.directory.by_name(to).filter(|it| it.id.kind() == QueueKind::Queue && !it.id.is_transient());
+        if binding.to_exchange {
+            self.find(to)?;
+        } else if queue.is_none() || is_system_queue(to) {
+            return Err(missing("queue", to));
+        }
+        let mode = Table(&binding.arguments).get("x-match").filter(|_| kind == ExchangeKind::Headers);
+        let text = match mode.map(|mode| mode.as_text().unwrap_or_default()) {
+            Some(mode) if !matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") => {
+                format!("x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'")
+            }
+            _ if self.cx.catalog.value(Kind::Binding, &name).is_some() => return Ok(()),
+            _ if binding.arguments.len() > MAX_ARGUMENT_BYTES => format!(
+                "the arguments of a binding must have at most {MAX_ARGUMENT_BYTES} bytes, got {}",
+                binding.arguments.len()
+            ),
+            _ if self.topology.exchanges.binding_bytes() + binding.weight() > MAX_BINDING_BYTES => {
+                format!("cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes")
+            }
+            _ => return self.create(Kind::Binding, &name, binding.encode()),
+        };
+        Err(Error::new(ErrorKind::Invalid, text))
+    }
+
+    /// Returns whether there was such a record.
+    fn erase(&mut self, kind: Kind, name: &str) -> bool {
+        self.cx
+            .catalog
+            .value(kind, name)
+            .is_some()
+            .then(|| self.topology.define_route(self.cx, kind, name, None))
+            .is_some()
+    }
+
+    /// Removes an exchange, and returns the bindings that must follow it.
+    fn remove(&mut self, name: &str) -> Vec<Arc<ExchangeBinding>> {
+        self.erase(Kind::Exchange, name);
+        self.topology
+            .exchanges
+            .bindings_from(name)
+            .chain(self.topology.exchanges.bindings_to(name, true))
+            .cloned()
+            .collect()
+    }
+
+    /// Removes bindings, and the auto-delete exchanges that they leave unused.
+    fn unbind(&mut self, mut bindings: Vec<Arc<ExchangeBinding>>) {
+        while let Some(binding) = bindings.pop() {
+            if self.erase(Kind::Binding, &record_name(&binding))
+                && self.find(&binding.source).is_ok_and(|source| source.auto_delete)
+                && self.topology.exchanges.bindings_from(&binding.source).next().is_none()
+            {
+                bindings.extend(self.remove(&binding.source));
+            }
+        }
+    }
+
+    /// Removes the declaration and the bindings of a queue that is gone.
+    pub(crate) fn forget_queue(&mut self, name: &str) {
+        self.erase(Kind::DeclaredQueue, name);
+        self.unbind(self.topology.exchanges.bindings_to(name, false).cloned().collect());
+    }
+}

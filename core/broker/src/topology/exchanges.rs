@@ -1,0 +1,210 @@
+//! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for a message's queues.
+
+use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
+use packhorse_amqp091::{Table, Value};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Map, Seed, SortedMap, SortedSet};
+use packhorse_routing::{KeySearch, Keys};
+use std::ops::Bound;
+use std::sync::Arc;
+
+const PREDEFINED: [(&str, ExchangeKind); 5] = [
+    ("amq.direct", ExchangeKind::Direct),
+    ("amq.fanout", ExchangeKind::Fanout),
+    ("amq.topic", ExchangeKind::Topic),
+    ("amq.headers", ExchangeKind::Headers),
+    ("amq.match", ExchangeKind::Headers),
+];
+
+type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
+
+/// Records arrive from other nodes in any order, so a binding may lack its source or its destination.
+#[derive(Debug)]
+pub(crate) struct Exchanges {
+    by_name: SortedMap<Arc<str>, Exchange>,
+    queues: SortedMap<String, DeclaredQueue>,
+    /// The exclusive queues, by the number of their connection on whichever node.
+    exclusive: SortedSet<(u64, String)>,
+    /// By the names of their records.
+    bindings: Map<String, Arc<ExchangeBinding>>,
+    by_source: Index,
+    by_destination: Index,
+    keys: Keys<Arc<ExchangeBinding>>,
+    /// The sum of [`ExchangeBinding::weight`].
+    binding_bytes: usize,
+}
+
+/// Memory that successive searches share.
+#[derive(Debug, Default)]
+pub(crate) struct Search {
+    keys: KeySearch,
+    /// The exchanges that the message has reached from others: in order of arrival, and in order of their names.
+    reached: Vec<Arc<str>>,
+    sorted: Vec<Arc<str>>,
+}
+
+/// Returns the exchange and the routing key in an address of RabbitMQ's for AMQP 1.0 or STOMP.
+pub(crate) fn exchange_address(text: &str) -> Option<(String, String)> {
+    let rest = text.strip_prefix("/exchange")?;
+    let rest = rest.strip_prefix('s').unwrap_or(rest).strip_prefix('/')?;
+    let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
+    let decode = |text| Some(packhorse_model::unescape(text).ok()?.into_owned()).filter(|it| it.len() <= 255);
+    decode(exchange).zip(decode(key))
+}
+
+impl ExchangeBinding {
+    /// Estimates its memory on one shard.
+    pub(super) fn weight(&self) -> usize {
+        let texts = self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
+        512 + texts + 96 * self.key.split('.').count()
+    }
+
+    fn matches(&self, headers: Table<'_>) -> bool {
+        let arguments = Table(&self.arguments);
+        let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");
+        let mut wanted = arguments
+            .iter()
+            .filter(|(name, _)| *name != "x-match" && (mode.ends_with("-with-x") || !name.starts_with("x-")));
+        let is_met = |(name, wanted): (&str, Value<'_>)| {
+            let is_equal = |found: Value<'_>| {
+                found == wanted || found.as_integer().is_some_and(|it| wanted.as_integer() == Some(it))
+            };
+            headers.get(name).is_some_and(|found| wanted == Value::Void || is_equal(found))
+        };
+        if mode.starts_with("any") { wanted.any(is_met) } else { wanted.all(is_met) }
+    }
+}
+
+impl Exchanges {
+    pub(super) fn new(seed: Seed) -> Exchanges {
+        let predefined =
+            PREDEFINED.map(|(name, kind)| (name.into(), Exchange { kind, durable: true, ..Exchange::default() }));
+        Exchanges {
+            by_name: predefined.into_iter().collect(),
+            queues: SortedMap::new(),
+            exclusive: SortedSet::new(),
+            bindings: seed.map(),
+            by_source: Index::new(),
+            by_destination: Index::new(),
+            keys: Keys::new(seed),
+            binding_bytes: 0,
+        }
+    }
+
+    pub(crate) fn all(&self) -> &SortedMap<Arc<str>, Exchange> {
+        &self.by_name
+    }
+
+    pub(crate) fn queues(&self) -> &SortedMap<String, DeclaredQueue> {
+        &self.queues
+    }
+
+    pub(crate) fn owned_by(&self, connection: u64) -> impl Iterator<Item = &str> {
+        self.exclusive
+            .range((connection, String::new())..(connection + 1, String::new()))
+            .map(|(_, name)| name.as_str())
+    }
+
+    pub(super) fn binding_bytes(&self) -> usize {
+        self.binding_bytes
+    }
+
+    pub(crate) fn bindings_from(&self, exchange: &str) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
+        self.by_source.get(exchange).into_iter().flat_map(SortedSet::iter)
+    }
+
+    pub(crate) fn bindings_to(
+        &self,
+        name: &str,
+        is_exchange: bool,
+    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
+        self.by_destination
+            .get(name)
+            .into_iter()
+            .flat_map(SortedSet::iter)
+            .filter(move |it| it.to_exchange == is_exchange)
+    }
+
+    pub(super) fn apply(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        let value = &mut value.unwrap_or_default();
+        match kind {
+            Kind::Exchange => {
+                self.by_name.remove(name);
+                self.by_name.extend(Exchange::get(value).map(|it| (name.into(), it)));
+            }
+            Kind::DeclaredQueue => {
+                let key = |queue: &DeclaredQueue| queue.owner.map(|(_, (_, connection))| (connection, name.to_owned()));
+                self.queues.remove(name).as_ref().and_then(key).inspect(|old| _ = self.exclusive.remove(old));
+                self.queues.extend(DeclaredQueue::get(value).map(|it| (name.into(), it)));
+                self.exclusive.extend(self.queues.get(name).and_then(key));
+            }
+            _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
+        }
+    }
+
+    fn set_binding(&mut self, name: &str, new: Option<Arc<ExchangeBinding>>) {
+        if let Some(old) = self.bindings.remove(name) {
+            for (index, end) in [(&mut self.by_source, &old.source), (&mut self.by_destination, &old.destination)] {
+                if index.get_mut(end).is_some_and(|all| all.remove(&old) && all.is_empty()) {
+                    index.remove(end);
+                }
+            }
+            self.keys.remove(&old.source, &old.key, &old);
+            self.binding_bytes -= old.weight();
+        }
+        let Some(new) = new else { return };
+        self.by_source.entry(new.source.clone()).or_default().insert(new.clone());
+        self.by_destination.entry(new.destination.clone()).or_default().insert(new.clone());
+        self.keys.insert(&new.source, &new.key, new.clone());
+        self.binding_bytes += new.weight();
+        self.bindings.insert(name.into(), new);
+    }
+
+    fn entry(&self, name: &str) -> Option<(&Arc<str>, &Exchange)> {
+        self.by_name.range::<str>((Bound::Included(name), Bound::Included(name))).next()
+    }
+
+    /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so loops end.
+    ///
+    /// Without `headers`, it visits all that any headers could lead to. Returns whether an exchange on the way delays.
+    pub(crate) fn route(
+        &self,
+        first: &str,
+        keys: &[&str],
+        headers: Option<Table<'_>>,
+        search: &mut Search,
+        mut visit: impl FnMut(&str),
+    ) -> bool {
+        let Search { keys: states, reached, sorted } = search;
+        let (mut next, mut done, mut delays) = (self.entry(first), 0, false);
+        while let Some((name, exchange)) = next {
+            let mut reach = |name: &str| {
+                if let Some((name, _)) = self.entry(name).filter(|_| name != first)
+                    && let Err(at) = sorted.binary_search(name)
+                {
+                    sorted.insert(at, name.clone());
+                    reached.push(name.clone());
+                }
+            };
+            let mut is_routed = false;
+            let mut follow = |binding: &Arc<ExchangeBinding>| {
+                is_routed = headers.is_some();
+                if binding.to_exchange { reach(&binding.destination) } else { visit(&binding.destination) }
+            };
+            match exchange.kind {
+                ExchangeKind::Direct => keys.iter().flat_map(|key| self.keys.exact(name, key)).for_each(follow),
+                ExchangeKind::Topic => keys.iter().for_each(|key| self.keys.matching(name, key, states, &mut follow)),
+                ExchangeKind::Headers if let Some(headers) = headers => {
+                    self.bindings_from(name).filter(|it| it.matches(headers)).for_each(follow)
+                }
+                ExchangeKind::Fanout | ExchangeKind::Headers => self.bindings_from(name).for_each(follow),
+            }
+            exchange.alternate.as_deref().filter(|_| !is_routed).into_iter().for_each(reach);
+            delays |= exchange.delays;
+            (next, done) = (reached.get(done).and_then(|name| self.entry(name)), done + 1);
+        }
+        reached.clear();
+        sorted.clear();
+        delays
+    }
+}
