@@ -73,7 +73,10 @@ impl Greeting {
             Greeting::Served(Protocol::Stomp) => {
                 ("STOMP", "connect to the port of stomp.listen, or with TLS to that of stomp.listen_tls")
             }
-            Greeting::Amqp091 => ("AMQP 0-9-1", "Packhorse does not support it, so use an AMQP 1.0 or STOMP client"),
+            Greeting::Amqp091 => (
+                "AMQP 0-9-1",
+                "use exactly that version with the port of amqp.listen, or with TLS that of amqp.listen_tls",
+            ),
             Greeting::Amqp010 => ("AMQP 0-10", "Packhorse does not support it, so use an AMQP 1.0 client"),
             Greeting::ArtemisCore => (
                 "Artemis Core",

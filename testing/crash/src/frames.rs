@@ -187,7 +187,7 @@ pub fn foreign_hellos() -> Vec<(&'static str, Vec<u8>)> {
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 500]].concat();
     vec![
         ("HTTP", b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_vec()),
-        ("AMQP 0-9-1", b"AMQP\x00\x00\x09\x01".to_vec()),
+        ("AMQP 0-8", b"AMQP\x01\x01\x08\x00".to_vec()),
         ("AMQP with TLS inside", b"AMQP\x02\x01\x00\x00".to_vec()),
         ("AMQP 2.0", b"AMQP\x00\x02\x00\x00".to_vec()),
         ("STOMP", b"CONNECT\naccept-version:1.2\n\n\0".to_vec()),

@@ -11,7 +11,7 @@ const MAX_CALLS: usize = 30;
 const MAX_STOMP_LINES: usize = 1_099;
 
 const BROKER: &str = "core/broker/src/";
-const FRONT_ENDS: [&str; 4] = ["amqp10", "artemis", "openwire", "stomp"];
+const FRONT_ENDS: [&str; 5] = ["amqp091", "amqp10", "artemis", "openwire", "stomp"];
 /// The modules that front ends call.
 const LAYER_BELOW: [&str; 2] = ["session", "links"];
 

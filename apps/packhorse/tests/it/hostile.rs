@@ -100,7 +100,7 @@ fn foreign_protocols_get_our_header_and_the_end_at_once() {
     let broker = Broker::start(dir.path(), &[]);
     for hello in [
         &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
-        b"AMQP\x00\x00\x09\x01",
+        b"AMQP\x01\x01\x08\x00",
         b"AMQP\x02\x01\x00\x00",
         b"CONNECT\naccept-version:1.2\n\n\0",
         b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x3c\x00\x00",

@@ -136,7 +136,7 @@ fn refusals_of_the_broker_are_told_with_its_words() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.max_message_bytes=10000"]);
     for (words, said) in [
-        (vec!["send", "/exchanges/prices", "x"], "amqp:not-implemented"),
+        (vec!["send", "/exchanges/prices", "x"], "amqp:not-found"),
         (vec!["send", "q", "--size", "20000"], "exceeds the broker's limit of 10000"),
         (vec!["receive", "/exchanges/prices"], "amqp:not-implemented"),
         (vec!["queue", "delete", "none"], "none"),

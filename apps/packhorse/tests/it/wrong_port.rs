@@ -13,7 +13,7 @@ use std::net::TcpStream;
 const CLIENTS: [(&[u8], &str, &str); 9] = [
     (b"HORNETQ", "Artemis Core", "an Artemis client from 2.19 on"),
     (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "MQTT", "STOMP or AMQP 1.0"),
-    (b"AMQP\0\0\x09\x01", "AMQP 0-9-1", "use an AMQP 1.0"),
+    (b"AMQP\x01\x01\x09\x01", "AMQP 0-9-1", "use exactly that version"),
     (b"AMQP\x03\x01\0\0", "AMQP 1.0", "amqp.listen"),
     (b"\0\0\x01\x64\x01ActiveMQ\0\0\0\x0c", "OpenWire", "openwire.listen"),
     (b"CONNECT\naccept-version:1.2\n\n\0", "STOMP", "stomp.listen"),

@@ -1,5 +1,6 @@
 //! Front ends, which translate between a protocol and the link layer. The shard sees only [`Frontend`].
 
+mod amqp091;
 mod amqp10;
 mod artemis;
 mod names;
@@ -43,6 +44,7 @@ pub(crate) enum Frontend {
     OpenWire(Box<openwire::Connection>),
     Stomp(Box<stomp::Connection>),
     Core(Box<artemis::Connection>),
+    Amqp091(Box<amqp091::Connection>),
     #[cfg(test)]
     Test(Box<test::Connection>),
 }
@@ -54,6 +56,7 @@ macro_rules! dispatch {
             Frontend::OpenWire($connection) => $call,
             Frontend::Stomp($connection) => $call,
             Frontend::Core($connection) => $call,
+            Frontend::Amqp091($connection) => $call,
             #[cfg(test)]
             Frontend::Test($connection) => $call,
         }
@@ -68,6 +71,7 @@ macro_rules! session_of {
             Frontend::OpenWire(connection) => $($borrow)+ connection.session,
             Frontend::Stomp(connection) => $($borrow)+ connection.channel.session,
             Frontend::Core(connection) => $($borrow)+ connection.shared.session,
+            Frontend::Amqp091(connection) => $($borrow)+ connection.shared.session,
             #[cfg(test)]
             Frontend::Test(connection) => $($borrow)+ connection.session,
         }
@@ -148,6 +152,15 @@ impl Frontend {
                 u128::from_be_bytes(broker.nonce()) as u64,
             );
             *self = Frontend::Core(Box::new(artemis::Connection::new(session, output, is_encrypted, seed)));
+        } else if may_be_core
+            && matches!(self, Frontend::Amqp10(_))
+            && bytes.starts_with(&packhorse_amqp091::PROTOCOL_HEADER[..6])
+        {
+            let (session, output) = (
+                self.session().restart_without_credit(broker).0,
+                Output::with_limit(broker.env().config.max_output_bytes, false),
+            );
+            *self = Frontend::Amqp091(Box::new(amqp091::Connection::new(session, output)));
         } else if let Frontend::OpenWire(connection) = self {
             connection.send_offer();
         }
@@ -156,7 +169,7 @@ impl Frontend {
             (Frontend::Amqp10(_), Greeting::Served(Protocol::Amqp10))
             | (Frontend::OpenWire(_), Greeting::Served(Protocol::OpenWire))
             | (Frontend::Stomp(_), Greeting::Served(Protocol::Stomp))
-            | (Frontend::Core(_), _) => {}
+            | (Frontend::Core(_) | Frontend::Amqp091(_), _) => {}
             (Frontend::Amqp10(connection), _) => connection.expect_foreign(greeting),
             (Frontend::OpenWire(connection), _) => {
                 connection.fail(broker, &Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire")));
@@ -192,6 +205,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => connection.tick(broker),
             Frontend::OpenWire(connection) => connection.tick(broker),
             Frontend::Core(connection) => connection.tick(broker),
+            Frontend::Amqp091(connection) => connection.tick(broker),
             _ => {}
         }
     }
@@ -208,6 +222,7 @@ impl Frontend {
             Frontend::OpenWire(connection) => (None, connection.output.buffer.unwritten()),
             Frontend::Stomp(connection) => (None, connection.channel.output.unwritten()),
             Frontend::Core(connection) => (None, connection.shared.output.unwritten()),
+            Frontend::Amqp091(connection) => (None, connection.shared.output.unwritten()),
             #[cfg(test)]
             Frontend::Test(connection) => (None, connection.output()),
         };
@@ -225,6 +240,7 @@ impl Frontend {
             }
             Frontend::Stomp(connection) => connection.channel.output.consume(count),
             Frontend::Core(connection) => connection.shared.output.consume(count),
+            Frontend::Amqp091(connection) => connection.shared.output.consume(count),
             #[cfg(test)]
             Frontend::Test(connection) => connection.written(broker, count),
         }
@@ -248,6 +264,7 @@ impl Frontend {
             Frontend::OpenWire(connection) => ("openwire", connection.parts(kind)),
             Frontend::Stomp(connection) => ("stomp", connection.channel.list_parts(kind)),
             Frontend::Core(connection) => ("core", connection.parts(kind)),
+            Frontend::Amqp091(connection) => ("amqp-0-9-1", connection.parts(kind)),
             #[cfg(test)]
             Frontend::Test(_) => ("test", Vec::new()),
         };
@@ -260,6 +277,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::Core(connection) => connection.dismiss(broker, number, reason),
+            Frontend::Amqp091(connection) => connection.dismiss(broker, number, reason),
             // STOMP cannot tell a client that one subscription has ended.
             Frontend::Stomp(connection) => connection.channel.fail_channel(broker, CloseReason::Stolen, reason),
             #[cfg(test)]
@@ -272,6 +290,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => connection.report(),
             Frontend::OpenWire(connection) => connection.report(),
             Frontend::Core(connection) => connection.report(),
+            Frontend::Amqp091(connection) => connection.report(),
             Frontend::Stomp(connection) => {
                 Report { sessions: 0, links: connection.channel.count_links(), transactions: 0 }
             }
@@ -285,6 +304,10 @@ impl Frontend {
     pub(crate) fn shrink(&mut self) {
         match self {
             Frontend::Amqp10(connection) => connection.shrink(),
+            Frontend::Amqp091(connection) => {
+                connection.shared.output.free_spare();
+                connection.shrink();
+            }
             Frontend::Core(connection) => {
                 connection.shared.output.free_spare();
                 connection.shrink();

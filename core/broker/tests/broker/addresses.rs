@@ -53,7 +53,7 @@ fn every_spelling_means_the_same_queue_to_links_and_commands() {
 fn unsupported_addresses_are_refused_by_name_and_create_nothing() {
     each(|world| {
         let c = world.client("c");
-        for address in ["/exchanges/amq.direct/orders", "$management"] {
+        for address in ["amq.direct/orders", "$management"] {
             for link in [world[c].sender(address), world[c].receiver(address, 1)] {
                 world.run();
                 assert_eq!(world[c].links[link].ended.as_deref(), Some("amqp:not-implemented"));

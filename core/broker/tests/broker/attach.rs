@@ -134,7 +134,7 @@ fn sequence_3_what_is_not_there_yet_is_not_implemented() {
     each(|world| {
         let p = world.peer_open("c");
         let senders = [
-            AttachTarget::Target(Target { address: Some("/exchanges/e"), ..Target::default() }),
+            AttachTarget::Target(Target { address: Some("amq.topic/e"), ..Target::default() }),
             AttachTarget::Target(Target {
                 address: Some("amq.topic/t"),
                 capabilities: Symbols::from_slice(&["topic"]),
@@ -217,7 +217,7 @@ fn a_missing_terminus_is_a_look_up_and_nothing_is_found() {
 fn sequence_3_a_transfer_in_flight_on_a_refused_link_is_dropped() {
     each(|world| {
         let p = world.peer_open("c");
-        world[p].attach_sender("s", 0, "/exchanges/e");
+        world[p].attach_sender("s", 0, "amq.topic/e");
         world[p].transfer(0, 0, &number(1));
         world.run();
         assert_eq!(world[p].said(), ["attach s receiver null", "detach 0 closed amqp:not-implemented"]);

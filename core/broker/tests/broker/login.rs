@@ -102,7 +102,7 @@ fn a_malformed_plain_response_fails_in_sasl() {
 #[test]
 fn a_foreign_header_is_answered_by_ours_and_the_end() {
     each(|world| {
-        for header in [b"AMQP\x00\x00\x09\x01", b"AMQP\x02\x01\x00\x00", b"GET / HT", b"AMQP\x01\x01\x00\x0a"] {
+        for header in [b"AMQP\x01\x01\x08\x00", b"AMQP\x02\x01\x00\x00", b"GET / HT", b"AMQP\x01\x01\x00\x0a"] {
             let p = world.peer();
             world[p].raw(header);
             world.run();

@@ -3,6 +3,7 @@
 //! Every test runs in each of the worlds of `world::each`: one shard and two, mail handed over at once or late, bytes whole or cut
 //! anywhere. Tests are named after the rule that they hold the broker to.
 
+mod amqp091;
 mod forwarding;
 mod schedules;
 mod world;

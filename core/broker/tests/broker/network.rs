@@ -3,6 +3,7 @@
 mod bridges;
 mod catalog;
 mod cluster;
+mod exchanges;
 mod fairness;
 mod homes;
 mod identity;

@@ -181,7 +181,7 @@ fn the_rejection_of_a_transactional_send_is_a_transactional_state() {
         world.declare("only");
         let c = world.client("c");
         let (s, control) = (relay(world, c), world[c].controller(0, "control"));
-        for (address, condition) in [("/exchange/x", "not-implemented"), ("second", "resource-limit-exceeded")] {
+        for (address, condition) in [("amq.topic/x", "not-implemented"), ("second", "resource-limit-exceeded")] {
             let txn = declare(world, c, control);
             let token = world[c].send_in(&txn, s, to(address, 1).bytes(), false);
             assert_eq!(outcome(world, c, s, token), format!("in transaction rejected amqp:{condition}"));

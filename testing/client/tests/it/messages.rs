@@ -107,7 +107,7 @@ fn features_that_the_broker_lacks_are_refused_and_not_ignored() {
         let (session, options) = (world.session(AckMode::Auto).await?, ConsumerOptions::new);
         let producer = session.producer(QUEUE).await?;
         let refusals = [
-            kind(session.producer("/exchanges/news").await),
+            kind(session.producer("amq.topic/news").await),
             kind(session.consumer_with("$management", options()).await),
         ];
         assert_eq!(refusals, [ErrorKind::Unsupported; 2]);

@@ -130,7 +130,7 @@ fn wrong_protocol_headers_and_tls() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::connect(broker.amqp());
-    let all = peer.say(b"AMQP\x00\x00\x09\x01").rest();
+    let all = peer.say(b"AMQP\x01\x01\x08\x00").rest();
     assert_eq!(all.iter().map(|heard| (heard.what, heard.channel)).collect::<Vec<_>>(), [("header", 3)]);
     logged(&broker, &["AMQP 0-9-1", "AMQP 1.0"]);
     let mut peer = Peer::connect(broker.amqp());

@@ -61,7 +61,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("SEND destination:/remote-temp-queue/gone", "does not exist"),
                 ("COMMIT transaction:t", "no open transaction"),
                 ("SEND destination:q transaction:t", "no open transaction"),
-                ("SEND destination:/exchange/x", "an exchange"),
+                ("SEND destination:/exchange/x", "no exchange"),
                 ("SEND destination:/topic/a.*", "wildcard"),
                 ("BEGIN transaction:t; BEGIN transaction:t", "already open"),
                 ("SUBSCRIBE destination:e", "header id"),

@@ -1,0 +1,152 @@
+//! The arguments of queues, exchanges and consumers. One that begins with `x-` takes effect or is refused by name.
+
+use super::{PRECONDITION_FAILED, Stop, refuse};
+use crate::content::amqp091::Incoming;
+use crate::mail::{Exchange, ExchangeKind};
+use packhorse_amqp091::{Table, Value};
+use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
+use packhorse_queue::ConsumerOptions;
+use std::ops::RangeInclusive;
+
+/// These tune RabbitMQ's storage, replication and supervision, and do not change what an application receives.
+const HINTS: [&str; 12] = [
+    "x-queue-mode",
+    "x-queue-version",
+    "x-queue-master-locator",
+    "x-queue-leader-locator",
+    "x-quorum-initial-group-size",
+    "x-quorum-target-group-size",
+    "x-ha-policy",
+    "x-max-in-memory-length",
+    "x-max-in-memory-bytes",
+    "x-dead-letter-strategy",
+    "x-consumer-timeout",
+    "x-cancel-on-ha-failover",
+];
+
+/// What a classic queue of RabbitMQ does by default, and how a quorum queue differs.
+const CLASSIC: [(&str, &str); 4] =
+    [("max_deliveries", "0"), ("prioritized", "false"), ("discard_expired", "true"), ("dead_letter", REROUTING_QUEUE)];
+const QUORUM: [(&str, &str); 2] = [("max_deliveries", "21"), ("prioritized", "true")];
+
+#[derive(Clone, Copy)]
+struct Argument<'a> {
+    owner: &'a str,
+    name: &'a str,
+    value: Value<'a>,
+}
+
+fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
+    let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-") && !HINTS.contains(&name);
+    table.iter().filter(move |(name, value)| counts(name) && *value != Value::Void).map(move |(name, value)| Argument {
+        owner,
+        name,
+        value,
+    })
+}
+
+impl<'a> Argument<'a> {
+    fn invalid<T>(self, rule: &str) -> Result<T, Stop> {
+        let value = self.value.as_text().map_or_else(|| format!("{:?}", self.value), |text| format!("{text:?}"));
+        refuse(
+            PRECONDITION_FAILED,
+            format!("invalid arg '{}' for {}: {rule}, got {value:.60}", self.name.escape_debug(), self.owner),
+        )
+    }
+
+    fn unsupported<T>(self) -> Result<T, Stop> {
+        self.invalid("it is not supported")
+    }
+
+    fn number(self, range: RangeInclusive<i64>) -> Result<i64, Stop> {
+        let number = self.value.as_integer().filter(|number| range.contains(number));
+        number
+            .map_or_else(|| self.invalid(&format!("must be an integer from {} to {}", range.start(), range.end())), Ok)
+    }
+
+    fn text(self) -> Result<&'a str, Stop> {
+        self.value
+            .as_text()
+            .filter(|text| text.len() <= 255)
+            .map_or_else(|| self.invalid("must be a string of at most 255 bytes"), Ok)
+    }
+}
+
+/// Returns a queue's arguments as text, and the settings that they stand for.
+pub(super) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, String)>, PolicyPatch), Stop> {
+    let is_quorum = table.get("x-queue-type") == Some("quorum".into());
+    let (owner, mut shown, mut settings) = (format!("queue '{name:.80}'"), SortedMap::new(), PolicyPatch::default());
+    let mut set = |setting, value: &dyn ToString| {
+        settings.set(setting, &value.to_string()).or_else(|why| refuse(PRECONDITION_FAILED, why))
+    };
+    CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
+    if table.iter().any(|(name, _)| name.starts_with("x-max-length")) {
+        set("full", &"drop-oldest")?;
+    }
+    for argument in significant(&owner, table) {
+        let (max_ms, value) = (MAX_DURATION_MS.cast_signed(), argument.value);
+        match (argument.name, value.as_text()) {
+            ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => continue,
+            ("x-queue-type", Some("quorum")) | ("x-overflow", Some("drop-head")) => {}
+            ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
+            ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
+            ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
+            ("x-message-ttl", _) if value.as_integer() == Some(0) => set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?,
+            ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
+            ("x-expires", _) => _ = argument.number(1..=max_ms)?,
+            ("x-max-length", _) => set("max_messages", &argument.number(1..=i64::MAX)?)?,
+            ("x-max-length-bytes", _) => set("max_bytes", &argument.number(1..=i64::MAX)?)?,
+            ("x-max-priority", _) => argument
+                .number(0..=255)
+                .and_then(|max| set("max_priority", &max).and(set("prioritized", &(max > 0))))?,
+            // RabbitMQ counts the deliveries after the first.
+            ("x-delivery-limit", _) => set("max_deliveries", &(argument.number(-1..=i32::MAX.into())? + 1))?,
+            ("x-single-active-consumer", _) if value == Value::Bool(false) => continue,
+            ("x-single-active-consumer", _) if value == Value::Bool(true) => set("exclusive", &true)?,
+            ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
+            ("x-dead-letter-exchange", _) => {
+                argument.text().and(set("expiry", &REROUTING_QUEUE)).and(set("discard_expired", &false))?
+            }
+            ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => _ = argument.text()?,
+            ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
+            _ => argument.unsupported()?,
+        }
+        shown.insert(
+            argument.name.into(),
+            value.as_integer().map_or_else(|| value.as_text().unwrap_or("true").into(), |it| it.to_string()),
+        );
+    }
+    Ok((shown.into_iter().collect(), settings))
+}
+
+pub(super) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Stop> {
+    let (delays, mut kind, mut alternate) = (kind == "x-delayed-message", kind, None);
+    for argument in significant("an exchange", table) {
+        match argument.name {
+            "alternate-exchange" => alternate = Some(argument.text()?.into()),
+            "x-delayed-type" if delays => kind = argument.text()?,
+            _ => argument.unsupported()?,
+        }
+    }
+    let Some(kind) = ExchangeKind::by_name(kind) else {
+        let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
+        return refuse(
+            PRECONDITION_FAILED,
+            format!("unknown exchange type '{}': must be {known}", kind.escape_debug()),
+        );
+    };
+    Ok(Exchange { kind, delays, alternate, ..Exchange::default() })
+}
+
+pub(super) fn consumer_options(table: Table<'_>, is_exclusive: bool) -> Result<ConsumerOptions, Stop> {
+    let mut options = ConsumerOptions::default();
+    options.exclusive = is_exclusive;
+    for argument in significant("a consumer", table) {
+        options.priority = if argument.name == "x-priority" {
+            argument.number(i32::MIN.into()..=i32::MAX.into())? as i32
+        } else {
+            argument.unsupported()?
+        };
+    }
+    Ok(options)
+}

@@ -1,0 +1,416 @@
+//! A connection: its input, its channels, and its end.
+
+use super::channel::{Channel, State};
+use super::login::{Login, greet};
+use super::shared::{Shared, Wait};
+use super::{
+    CHANNEL_ERROR, COMMAND_INVALID, CONNECTION_FORCED, Code, FRAME_ERROR, NOT_ALLOWED, NOT_IMPLEMENTED, RESOURCE_ERROR,
+    SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
+};
+use crate::command::ClientKind;
+use crate::error::{Error, ErrorKind};
+use crate::frontend::{Closing, Report};
+use crate::io::Level;
+use crate::links::{Broker, Event};
+use crate::mail::{Answer, CloseReason};
+use crate::session::{Link, Notice, Output, Part, Pause, Session, Status, Turn};
+use bytes::{Buf, BytesMut};
+use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER};
+use packhorse_model::SortedMap;
+
+/// The limit for a frame before the login. The longest token fits.
+const MAX_LOGIN_BYTES: usize = 40 << 10;
+/// The socket is not read while this much input waits behind a frame.
+const MAX_STALLED_BYTES: usize = 256 << 10;
+/// How long the client has to answer the broker's `connection.close`.
+const CLOSE_TIMEOUT_MS: u64 = 1_000;
+/// The ids in a close that no method has caused.
+const NO_METHOD: (u16, u16) = (0, 0);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Header,
+    Handshake,
+    Open,
+    /// The client's answer is due by this monotonic time.
+    Closing(u64),
+    Closed,
+}
+
+pub(crate) struct Connection {
+    pub(crate) shared: Shared,
+    channels: SortedMap<u16, Box<Channel>>,
+    phase: Phase,
+    /// An incomplete frame, or the one that waits and all behind it.
+    unread: BytesMut,
+    login: Login,
+    is_blocked: bool,
+}
+
+impl Connection {
+    pub(crate) fn new(session: Session, output: Output) -> Connection {
+        Connection {
+            shared: Shared::new(session, output),
+            channels: SortedMap::new(),
+            phase: Phase::Header,
+            unread: BytesMut::new(),
+            login: Login::default(),
+            is_blocked: false,
+        }
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing(_) | Phase::Closed)
+    }
+
+    /// Takes new input, if any, and runs frames until one must wait.
+    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        // No event ends this wait, so its frame looks again.
+        self.shared.wait.take_if(|wait| *wait == Wait::Streaming);
+        if self.unread.is_empty() {
+            let rest = self.run_frames(broker, fresh);
+            self.unread.extend_from_slice(rest);
+        } else {
+            let mut unread = std::mem::take(&mut self.unread);
+            unread.extend_from_slice(fresh);
+            let left = self.run_frames(broker, &unread).len();
+            unread.advance(unread.len() - left);
+            self.unread = unread;
+        }
+        if self.shared.session.peer.is_lost && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login)) {
+            self.shut(broker, CloseReason::Lost);
+        }
+    }
+
+    /// Returns the input that must be kept.
+    fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
+        if self.phase == Phase::Header {
+            let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else { return input };
+            if header == PROTOCOL_HEADER {
+                self.phase = Phase::Handshake;
+                greet(broker, &mut self.shared);
+            } else {
+                self.phase = Phase::Closed;
+                self.shared.output.next_frame().extend(PROTOCOL_HEADER);
+            }
+        }
+        while self.phase != Phase::Closed && self.shared.wait.is_none() {
+            let (mut rest, limit) = (
+                input,
+                if self.shared.session.peer.is_authenticated { self.shared.frame_bytes } else { MAX_LOGIN_BYTES },
+            );
+            match Frame::decode(&mut rest, limit) {
+                Ok(None) => break,
+                Ok(Some((id, frame))) => match self.run_frame(broker, id, &frame) {
+                    Ok(()) => {}
+                    Err(Stop::Again) => break,
+                    Err(Stop::Failed(code, text)) => {
+                        let method =
+                            if let Frame::Method(method) = frame { method.id() } else { super::publisher::PUBLISH };
+                        self.fail_channel(broker, id, code, &text, method);
+                    }
+                },
+                Err(error) => {
+                    let code = [SYNTAX_ERROR, UNEXPECTED_FRAME, NOT_IMPLEMENTED]
+                        .into_iter()
+                        .find(|code| code.0 == error.reply_code());
+                    self.fail(broker, code.unwrap_or(FRAME_ERROR), &error.to_string(), NO_METHOD);
+                    return &[];
+                }
+            }
+            input = rest;
+            self.shared.finish_frame(broker);
+        }
+        if self.phase == Phase::Closed { &[] } else { input }
+    }
+
+    fn run_frame(&mut self, broker: &mut Broker<'_>, id: u16, frame: &Frame<'_>) -> Result<(), Stop> {
+        let (failure, shared) = (self.shared.failure.take(), &mut self.shared);
+        match (self.phase, id, frame) {
+            (Phase::Open, 1.., _) if let Some(channel) = self.channels.get_mut(&id) => {
+                channel.run(broker, shared, frame, failure)?;
+                if channel.state == State::Closed {
+                    self.channels.remove(&id);
+                }
+            }
+            (_, 0, Frame::Heartbeat) | (Phase::Open, 1.., Frame::Method(Method::ChannelCloseOk)) => {}
+            (Phase::Closing(_), 0, Frame::Method(Method::CloseOk)) => self.phase = Phase::Closed,
+            (_, 0, Frame::Method(Method::Close { .. })) => {
+                if self.phase == Phase::Open {
+                    self.wind_down(broker)?;
+                }
+                self.shared.write(0, Method::CloseOk);
+                self.shut(broker, CloseReason::Clean);
+            }
+            (Phase::Closing(_), ..) => {}
+            _ if let Some(failure) = failure => return Err(failure),
+            (Phase::Handshake, 0, Frame::Method(method)) => {
+                self.phase = if self.login.run(broker, shared, *method)? { Phase::Open } else { Phase::Handshake }
+            }
+            (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
+                let (limit, highest) = (broker.env().config.max_sessions, self.login.max_channel);
+                if self.channels.len() >= limit.into() || id > highest {
+                    return refuse(
+                        NOT_ALLOWED,
+                        format!(
+                            "a connection may have {limit} channels (limits.max_sessions) with numbers up to {highest}, got {id}"
+                        ),
+                    );
+                }
+                self.channels.insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
+                shared.write(id, Method::ChannelOpenOk);
+            }
+            (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
+            _ => return refuse(COMMAND_INVALID, format!("the frame is out of place on channel {id}")),
+        }
+        Ok(())
+    }
+
+    /// Waits until the client's work is durable, and its exclusive queues are gone.
+    fn wind_down(&mut self, broker: &mut Broker<'_>) -> Result<(), Stop> {
+        let shared = &mut self.shared;
+        if shared.streaming.is_some() {
+            return shared.retry_after(Wait::Streaming);
+        }
+        self.channels.values_mut().for_each(|channel| channel.shut(broker, shared, CloseReason::Clean));
+        shared.synchronize(broker)?;
+        match shared.release_queues(broker) {
+            0 => Ok(()),
+            answers => shared.retry_after(Wait::Answers(answers)),
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+        let (was_waiting, shared) = (self.shared.wait.is_some(), &mut self.shared);
+        match event {
+            Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
+                if let Some(Wait::Answers(count)) = shared.wait =>
+            {
+                shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
+                if let Event::Declared(result) = event {
+                    shared.census = result.map_err(|error| shared.failure = Some(error.into())).ok();
+                }
+            }
+            Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
+                (shared.failure, shared.wait) = (Some(error.into()), None)
+            }
+            Event::Link(link, answer) if let Some(channel) = self.channels.get_mut(&(link.link as u16)) => {
+                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer) {
+                    self.fail_channel(broker, link.link as u16, code, &text, NO_METHOD);
+                }
+            }
+            Event::Transaction(answer) => {
+                if let (_, Some((asker, response))) = shared.session.txns.on_txn_answer(broker, answer)
+                    && let Some(channel) =
+                        self.channels.get_mut(&(asker.link.link as u16)).filter(|it| it.link == asker.link)
+                    && let Err(Stop::Failed(code, text)) = channel.on_txn_response(shared, asker.tag, response)
+                {
+                    self.fail_channel(broker, asker.link.link as u16, code, &text, Method::TxCommit.id());
+                }
+            }
+            Event::ProducerOpened { producer, .. } => {
+                (shared.opened, shared.wait) = (Some(Link::Producer(producer)), None)
+            }
+            Event::ConsumerOpened(consumer) => {
+                (shared.opened, shared.wait) = (Some(Link::Consumer(consumer.into())), None)
+            }
+            _ => {}
+        }
+        if was_waiting {
+            self.receive(broker, &[]);
+        }
+    }
+
+    pub(crate) fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        let text = match notice {
+            _ if self.is_closing() => return,
+            Notice::Login(step) => {
+                let result = self.login.advance(broker, &mut self.shared, step);
+                if !matches!(result, Err(Stop::Again)) {
+                    (self.shared.failure, self.shared.wait) = (result.err(), None);
+                }
+                return self.receive(broker, &[]);
+            }
+            Notice::HeartbeatDue if self.shared.output.fill().is_empty => {
+                Frame::Heartbeat.encode(0, self.shared.output.next_frame());
+                return;
+            }
+            Notice::Revoked(error) => error.text,
+            Notice::LoginTimeout => {
+                format!("no connection.open within limits.sasl_timeout_ms = {}", broker.env().config.sasl_timeout_ms)
+            }
+            Notice::IdleTimeout => format!("the client missed three heartbeats of {} ms", self.login.heartbeat_ms),
+            _ => return,
+        };
+        self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
+    }
+
+    #[cold]
+    fn fail_channel(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u16,
+        (code, name): Code,
+        why: &str,
+        (class, method): (u16, u16),
+    ) {
+        let Some(channel) = self.channels.get_mut(&id).filter(|_| code / 100 == 4) else {
+            return self.fail(broker, (code, name), why, (class, method));
+        };
+        channel.shut(broker, &mut self.shared, CloseReason::Clean);
+        self.shared.warn(broker, &Error::new(ErrorKind::Invalid, why));
+        self.shared.write(id, Method::ChannelClose { code, text: &format!("{name} - {why}"), class, method });
+    }
+
+    #[cold]
+    fn fail(&mut self, broker: &mut Broker<'_>, (code, name): Code, why: &str, (class, method): (u16, u16)) {
+        if !self.is_closing() {
+            let peer = &self.shared.session.peer;
+            broker.log(
+                Level::Warn,
+                peer.origin.connection,
+                format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
+            );
+            self.shut(broker, CloseReason::Stolen);
+            self.shared.write(0, Method::Close { code, text: &format!("{name} - {why}"), class, method });
+            if !self.shared.session.peer.is_lost {
+                self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
+            }
+        }
+    }
+
+    fn shut(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
+        (self.phase, self.shared.wait) = (Phase::Closed, None);
+        self.shared.finish_frame(broker);
+        std::mem::take(&mut self.channels)
+            .into_values()
+            .for_each(|mut channel| channel.shut(broker, &mut self.shared, reason));
+        // Otherwise the next start does it.
+        if reason != CloseReason::Shutdown {
+            self.shared.release_queues(broker);
+        }
+        self.shared.session.log_out(broker);
+    }
+
+    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        if let Closing::Lost(how) = why {
+            let peer = &self.shared.session.peer;
+            broker.log(Level::Debug, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+            return self.receive(broker, &[]);
+        }
+        if !self.is_closing() {
+            self.shared.write(
+                0,
+                Method::Close {
+                    code: CONNECTION_FORCED.0,
+                    text: "CONNECTION_FORCED - the broker is shutting down",
+                    class: 0,
+                    method: 0,
+                },
+            );
+        }
+        self.shut(broker, CloseReason::Shutdown);
+    }
+
+    pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
+            self.phase = Phase::Closed;
+        } else if self.shared.wait.take_if(|wait| *wait == Wait::NextTurn).is_some() {
+            self.receive(broker, &[]);
+        }
+    }
+
+    /// Reads more of a large message, or lets the waiting subscribers write.
+    fn take_turns(&mut self, broker: &mut Broker<'_>) {
+        let (mut first, shared) = (self.shared.streaming, &mut self.shared);
+        for _ in 0..=shared.turns.len() {
+            let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
+            let Some(link) = first.take().or_else(|| shared.turns.pop_front_if(|_| may_write)) else { break };
+            if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
+                channel.consumers.take_turn(broker, shared, link);
+            }
+        }
+    }
+
+    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        if self.shared.output.fill().has_space {
+            self.shared.excess_bytes = 0;
+        }
+        self.take_turns(broker);
+        let buffered_bytes = self.channels.values().map(|channel| channel.publisher.buffered_bytes()).sum();
+        let limit = crate::content::MAX_WHOLE_BYTES as usize;
+        if buffered_bytes > limit {
+            self.fail(
+                broker,
+                RESOURCE_ERROR,
+                &format!("unfinished messages must have at most {limit} bytes, got {buffered_bytes}"),
+                NO_METHOD,
+            );
+        } else if self.shared.output.fill().is_mid_frame && self.shared.streaming.is_none() {
+            self.fail(broker, CONNECTION_FORCED, "the large message that was being sent is damaged or gone", NO_METHOD);
+        }
+        let shared = &mut self.shared;
+        shared.copied_bytes = 0;
+        if self.login.wants_blocked
+            && self.phase == Phase::Open
+            && self.is_blocked != broker.blocks_connection(shared.session.peer.origin.connection)
+        {
+            self.is_blocked = !self.is_blocked;
+            shared.write(
+                0,
+                if self.is_blocked {
+                    Method::Blocked { reason: "a queue or the disk is full" }
+                } else {
+                    Method::Unblocked
+                },
+            );
+        }
+        let by_peer = (shared.excess_bytes > broker.env().config.max_output_bytes).then_some(Pause::Peer);
+        let next_turn = (shared.wait == Some(Wait::NextTurn)).then(|| broker.env().mono_ms + 1);
+        let turn = Turn {
+            has_output: !shared.output.fill().is_empty,
+            buffered_bytes,
+            pause: by_peer.or((self.unread.len() > MAX_STALLED_BYTES).then_some(Pause::Broker)),
+            deadline_ms: if let Phase::Closing(at_ms) = self.phase { Some(at_ms) } else { next_turn },
+            is_finished: self.phase == Phase::Closed,
+        };
+        shared.session.end_turn(broker, turn)
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        (self.shared.buffers, self.unread) = (Default::default(), self.unread[..].into());
+        self.channels.values_mut().for_each(|channel| channel.publisher.shrink());
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        Report { sessions: self.channels.len(), links: self.shared.open_links, transactions: 0 }
+    }
+
+    pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        let channels = self.channels.values().filter(|channel| channel.state == State::Open);
+        match kind {
+            ClientKind::Connection => Vec::from_iter((!self.is_closing()).then_some(Part {
+                number: 0,
+                links: self.shared.open_links,
+                link: None,
+            })),
+            ClientKind::Link => channels.flat_map(|channel| channel.links()).collect(),
+            _ => channels
+                .map(|channel| Part { number: channel.link.generation, links: channel.links().count(), link: None })
+                .collect(),
+        }
+    }
+
+    /// Closes the channel that has this number or link, or else the connection.
+    pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
+        match self
+            .channels
+            .iter()
+            .find(|(_, it)| it.link.generation == number || it.links().any(|part| part.number == number))
+        {
+            Some((&id, _)) => self.fail_channel(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
+            None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
+        }
+        self.receive(broker, &[]);
+    }
+}

@@ -1,0 +1,348 @@
+//! A channel's consumers, its `basic.get` and its acknowledgements.
+//!
+//! Deliveries belong to the channel, so a link outlives its consumer until they are acknowledged.
+
+use super::arguments::consumer_options;
+use super::declare::generated_name;
+use super::shared::Shared;
+use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
+use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, shown};
+use crate::content::amqp091::DIRECT_REPLY_TO;
+use crate::error::ErrorKind;
+use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, Settlement};
+use crate::mail::{Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle};
+use crate::session::{Link, LinkEnd};
+use packhorse_amqp091::Method;
+use packhorse_model::{Outcome, QueueName, SortedMap};
+use packhorse_queue::ConsumerOptions;
+
+#[derive(Default)]
+pub(super) struct Consumers {
+    channel: u16,
+    /// By the generations of their links.
+    all: SortedMap<u32, Subscriber>,
+    by_tag: SortedMap<Box<str>, u32>,
+    /// The links that `basic.get` has opened, by queue.
+    fetchers: SortedMap<QueueName, u32>,
+    ledger: Ledger,
+    /// The count for the next consumer.
+    prefetch: u32,
+    /// What the open transaction settles.
+    deferred: Vec<(Sent, Outcome)>,
+    /// The temporary queue for direct replies, and the link that keeps it once that is open.
+    replies: Option<(QueueName, Option<Box<Producer>>)>,
+}
+
+impl Consumers {
+    pub(super) fn new(channel: u16) -> Consumers {
+        Consumers { channel, prefetch: MAX_PREFETCH, ..Consumers::default() }
+    }
+
+    pub(super) fn reply_queue(&self) -> Option<&QueueName> {
+        self.replies.as_ref().map(|(name, _)| name)
+    }
+
+    /// Returns each link with its number, its tag and its credit.
+    pub(super) fn describe(&self) -> impl Iterator<Item = (u32, LinkEnd<'_>, &str, u32)> {
+        self.all.iter().map(|(number, Subscriber { pump, terms, .. })| {
+            (
+                *number,
+                LinkEnd::Consumer(pump),
+                if let Mode::Consuming(tag) = &terms.mode { &**tag } else { "" },
+                terms.allowed(&self.ledger),
+            )
+        })
+    }
+
+    pub(super) fn set_prefetch(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, count: u16, is_global: bool) {
+        let count = (count > 0).then_some(count.into());
+        if is_global {
+            self.ledger.global_prefetch = count.unwrap_or(u32::MAX);
+        } else {
+            self.prefetch = count.unwrap_or(MAX_PREFETCH);
+            self.ledger.late_prefetch = Some(self.prefetch);
+        }
+        self.run_all(broker, shared);
+    }
+
+    /// Returns the number of a new, idle subscriber.
+    fn open(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        queue: QueueName,
+        options: ConsumerOptions,
+        role: ConsumerRole,
+    ) -> Result<u32, Stop> {
+        let Some(Link::Consumer(mut pump)) = shared.opened.take() else {
+            let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
+            let spec =
+                ConsumerSpec { subscription, options, topic: Box::default(), default_outcome: Outcome::Acknowledge };
+            return shared
+                .draw_link(self.channel)
+                .and_then(|link| shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec)));
+        };
+        pump.control_consumer(broker, Control::SetRole(role));
+        let link = pump.consumer.state().link;
+        let terms = Terms { link, queue, mode: Mode::Idle, no_ack: false, prefetch: self.prefetch, unacked: 0 };
+        self.all.insert(link.generation, Subscriber { pump, terms, awaits_turn: false });
+        Ok(link.generation)
+    }
+
+    fn activate(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, mode: Mode, no_ack: bool) {
+        let Subscriber { pump, terms, .. } = self.all.get_mut(&number).expect("the subscriber is open");
+        (terms.mode, terms.no_ack) = (mode, no_ack);
+        pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+        self.run(broker, shared, number, None);
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        mut queue: QueueName,
+        method: Method<'_>,
+    ) -> Result<(), Stop> {
+        let Method::Consume { consumer, no_ack, exclusive, no_wait, arguments, .. } = method else {
+            unreachable!("the channel has matched it")
+        };
+        if self.by_tag.contains_key(consumer) {
+            return refuse(NOT_ALLOWED, format!("attempt to reuse consumer tag '{}'", consumer.escape_debug()));
+        }
+        if queue.as_str() == DIRECT_REPLY_TO {
+            queue = self.open_replies(broker, shared, no_ack)?;
+        } else {
+            let census = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Consume))?;
+            if census.has_sole_consumer || exclusive && census.consumers > 0 {
+                return refuse(ACCESS_REFUSED, format!("queue '{queue}' in vhost '/' in exclusive use"));
+            }
+        }
+        let role = if exclusive { ConsumerRole::Sole } else { ConsumerRole::Shared };
+        let number = self.open(broker, shared, queue, consumer_options(arguments, exclusive)?, role)?;
+        let tag: Box<str> = if consumer.is_empty() { generated_name(broker, "ctag").into() } else { consumer.into() };
+        if !no_wait {
+            shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
+        }
+        self.by_tag.insert(tag.clone(), number);
+        self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
+        if self.ledger.late_prefetch.take().is_some() {
+            self.run_all(broker, shared);
+        }
+        Ok(())
+    }
+
+    fn open_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, no_ack: bool) -> Result<QueueName, Stop> {
+        match &mut self.replies {
+            _ if !no_ack => refuse(PRECONDITION_FAILED, "reply consumer cannot acknowledge"),
+            Some(_) if shared.opened.is_none() => refuse(PRECONDITION_FAILED, "reply consumer already set"),
+            Some((name, owner)) => {
+                if let Some(Link::Producer(link)) = shared.opened.take_if(|_| owner.is_none()) {
+                    *owner = Some(link);
+                }
+                Ok(name.clone())
+            }
+            None => {
+                let link = shared.draw_link(self.channel)?;
+                let (name, _) = self.replies.insert((broker.name_temporary(link, false), None));
+                shared.begin_open(broker, link, Some(name), LinkSpec::PRODUCER)
+            }
+        }
+    }
+
+    pub(super) fn fetch(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        queue: QueueName,
+        no_ack: bool,
+    ) -> Result<(), Stop> {
+        let ready = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Consume))?;
+        if ready.depth == 0 {
+            shared.write(self.channel, Method::GetEmpty);
+            return Ok(());
+        }
+        let number = match self.fetchers.get(&queue) {
+            Some(number) if let Mode::Idle = self.all[number].terms.mode => *number,
+            Some(_) => return refuse(COMMAND_INVALID, "the previous basic.get has not been answered"),
+            None => self.open(broker, shared, queue.clone(), ConsumerOptions::default(), ConsumerRole::Passive)?,
+        };
+        self.fetchers.insert(queue, number);
+        self.activate(broker, shared, number, Mode::Fetching(shown(ready.messages.saturating_sub(1))), no_ack);
+        Ok(())
+    }
+
+    pub(super) fn cancel(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, tag: &str) {
+        if let Some(number) = self.by_tag.remove(tag)
+            && let Some(subscriber) = self.all.get_mut(&number)
+        {
+            subscriber.pump.control_consumer(broker, Control::SetRole(ConsumerRole::Passive));
+            (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
+            self.run(broker, shared, number, None);
+        }
+    }
+
+    #[inline]
+    fn run(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, answer: Option<Answer>) {
+        // The queue takes back the deliveries of a closed link.
+        let Some(subscriber) = self.all.get_mut(&number) else { return };
+        subscriber.run(broker, shared, &mut self.ledger, answer);
+        if let Mode::Idle = subscriber.terms.mode
+            && shared.streaming != Some(subscriber.terms.link)
+        {
+            subscriber.pump.control_consumer(broker, Control::ReturnPending);
+            if subscriber.terms.unacked == 0 {
+                self.remove(broker, shared, number, CloseReason::Clean);
+            }
+        }
+    }
+
+    fn run_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        // Starting behind the latest one to get a message shares a global limit fairly.
+        let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
+        for is_later in [true, false] {
+            let consuming = self
+                .all
+                .iter_mut()
+                .filter(|(number, it)| (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_)));
+            consuming.for_each(|(_, subscriber)| subscriber.run(broker, shared, &mut self.ledger, None));
+        }
+    }
+
+    pub(super) fn take_turn(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, link: LinkRef) {
+        if let Some(subscriber) = self.all.get_mut(&link.generation).filter(|_| shared.streaming != Some(link)) {
+            subscriber.awaits_turn = false;
+        }
+        self.run(broker, shared, link.generation, None);
+    }
+
+    #[inline]
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        link: LinkRef,
+        answer: Answer,
+    ) -> Result<(), Stop> {
+        match answer {
+            Answer::LargeLoaded(_) if shared.session.peer.is_lost => {}
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                self.run(broker, shared, link.generation, Some(answer))
+            }
+            Answer::Ended(error) => match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
+                Some(Mode::Fetching(_)) => return Err(error.into()),
+                Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => return Err(error.into()),
+                Some(Mode::Consuming(tag)) if shared.wants_cancel => shared.notify_cancel(self.channel, tag),
+                _ => {}
+            },
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Settles one delivery, or all up to a tag. With `defers`, that waits for the commit.
+    pub(super) fn acknowledge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        (tag, is_multiple): (u64, bool),
+        outcome: &Outcome,
+        defers: bool,
+    ) -> Result<(), Stop> {
+        let unacked = &self.ledger.unacked;
+        let range = match unacked
+            .front()
+            .filter(|first| first.tag == tag)
+            .map_or_else(|| unacked.binary_search_by_key(&tag, |sent| sent.tag), |_| Ok(0))
+        {
+            _ if is_multiple && tag == 0 => 0..unacked.len(),
+            Ok(index) => (if is_multiple { 0 } else { index })..index + 1,
+            Err(_) => return refuse(PRECONDITION_FAILED, format!("unknown delivery tag {tag}")),
+        };
+        for _ in range.clone() {
+            let sent = self.ledger.unacked.remove(range.start).expect("the range was found");
+            if defers {
+                self.deferred.push((sent, outcome.clone()))
+            } else {
+                self.settle_one(broker, shared, sent, outcome.clone(), None)
+            }
+        }
+        if self.ledger.global_prefetch != u32::MAX {
+            self.run_all(broker, shared);
+        }
+        Ok(())
+    }
+
+    fn settle_one(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        sent: Sent,
+        outcome: Outcome,
+        txn: Option<TxnHandle>,
+    ) {
+        // The queue may have been deleted.
+        let Some(Subscriber { pump, terms, awaits_turn }) = self.all.get_mut(&sent.subscriber) else { return };
+        pump.consumer.settle(
+            broker,
+            &mut shared.session.txns,
+            Settlement { delivery: sent.delivery, outcome: Some(outcome), confirm: None, txn },
+        );
+        (terms.unacked, shared.is_dirty) = (terms.unacked - 1, true);
+        // The credit for all acknowledgements of a turn is passed on at its end.
+        if !std::mem::replace(awaits_turn, true) {
+            shared.turns.push_back(terms.link);
+        }
+    }
+
+    /// Passes the deferred settlements to the transaction that commits, or else makes their messages unacknowledged again.
+    pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, commits: Option<TxnHandle>) {
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        if commits.is_some() {
+            return deferred.for_each(|(sent, outcome)| self.settle_one(broker, shared, sent, outcome, commits));
+        }
+        self.ledger.unacked.extend(deferred.map(|(sent, _)| sent));
+        self.ledger.unacked.make_contiguous().sort_unstable_by_key(|sent| sent.tag);
+    }
+
+    fn remove(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        reason: CloseReason,
+    ) -> Option<Mode> {
+        let Subscriber { mut pump, terms, .. } = self.all.remove(&number)?;
+        if let Mode::Consuming(tag) = &terms.mode {
+            self.by_tag.remove(tag);
+        } else if self.fetchers.get(&terms.queue) == Some(&number) {
+            self.fetchers.remove(&terms.queue);
+        }
+        shared.streaming.take_if(|link| *link == terms.link);
+        pump.control_consumer(broker, Control::RevokeCredit);
+        pump.control_consumer(broker, Control::ReturnPending);
+        let reason = match (reason, terms.unacked) {
+            // The messages return flagged, but without using an attempt.
+            (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
+            _ => reason,
+        };
+        shared.end_link(broker, Link::Consumer(pump), reason);
+        if self.reply_queue() == Some(&terms.queue) {
+            self.close_replies(broker, shared);
+        }
+        Some(terms.mode)
+    }
+
+    fn close_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some((_, Some(owner))) = self.replies.take() {
+            shared.end_link(broker, Link::Producer(owner), CloseReason::Lost);
+        }
+    }
+
+    pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, reason: CloseReason) {
+        while let Some((&number, _)) = self.all.first_key_value() {
+            self.remove(broker, shared, number, reason);
+        }
+        self.close_replies(broker, shared);
+        shared.cancelled.retain(|(channel, _)| *channel != self.channel);
+    }
+}

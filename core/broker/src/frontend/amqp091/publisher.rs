@@ -1,0 +1,290 @@
+//! A channel's messages on their way in, with their returns and confirms.
+
+use super::shared::{Shared, Wait};
+use super::{FRAME_ERROR, NO_ROUTE, PRECONDITION_FAILED, Stop, UNEXPECTED_FRAME, refuse};
+use crate::content::amqp091::{DIRECT_REPLY_TO, Envelope, Incoming};
+use crate::content::stomp::Arrival;
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published};
+use crate::mail::{Answer, CloseReason, Pacing, Payload, TxnHandle};
+use crate::session::{Body, Link, Message};
+use packhorse_amqp091::{Frame, Method, Properties};
+use packhorse_model::{Identity, QueueName};
+
+/// The ids of `basic.publish`.
+pub(super) const PUBLISH: (u16, u16) = (60, 40);
+/// A body is buffered until it is complete, because it may have to return.
+const MAX_BODY_BYTES: u64 = 128 << 20;
+/// After copies of this size, a connection lets the store take the turn's batch.
+const TURN_BYTES: usize = 8 << 20;
+/// A channel keeps no larger buffer between messages.
+const KEPT_BYTES: usize = 256 << 10;
+
+/// What becomes of a body.
+enum Fate {
+    /// So many queues get it.
+    Stored(usize),
+    Returned,
+    Dropped,
+    Refused(Box<Error>),
+}
+
+#[derive(Default)]
+enum Expects {
+    #[default]
+    Method,
+    Header {
+        is_mandatory: bool,
+    },
+    Body {
+        arrival: Arrival,
+        missing: usize,
+        fate: Fate,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Publisher {
+    channel: u16,
+    pub(super) relay: Option<Box<Producer>>,
+    pub(super) confirms: bool,
+    expects: Expects,
+    exchange: String,
+    key: String,
+    /// The stored form of the arriving message, or the frames of its return.
+    content: Vec<u8>,
+    /// The messages since `confirm.select`, how many of them are answered, and the latest of those.
+    published: u64,
+    answered: u64,
+    highest: u64,
+}
+
+impl Publisher {
+    pub(super) fn new(channel: u16) -> Publisher {
+        Publisher { channel, ..Publisher::default() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.expects, Expects::Method)
+    }
+
+    pub(super) fn owes_confirms(&self) -> bool {
+        self.answered < self.published
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.content.len()
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.content.shrink_to_fit();
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        (exchange, key): (&str, &str),
+        is_mandatory: bool,
+    ) -> Result<(), Stop> {
+        if self.relay.is_none() {
+            let Some(Link::Producer(relay)) = shared.opened.take() else {
+                return shared
+                    .draw_link(self.channel)
+                    .and_then(|link| shared.begin_open(broker, link, None, LinkSpec::PRODUCER));
+            };
+            self.relay = Some(relay);
+        }
+        exchange.clone_into(&mut self.exchange);
+        key.clone_into(&mut self.key);
+        self.expects = Expects::Header { is_mandatory };
+        Ok(())
+    }
+
+    pub(super) fn on_content(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        frame: &Frame<'_>,
+        reply_queue: Option<&QueueName>,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        match (&mut self.expects, *frame) {
+            (&mut Expects::Header { is_mandatory }, Frame::Header(length, mut properties)) => {
+                let limit = broker.env().config.max_message_bytes.min(MAX_BODY_BYTES);
+                if length > limit {
+                    return refuse(
+                        PRECONDITION_FAILED,
+                        format!("message size {length} is larger than configured max size {limit}"),
+                    );
+                }
+                if properties.reply_to == Some(DIRECT_REPLY_TO.as_bytes()) {
+                    let Some(name) = reply_queue else {
+                        return refuse(PRECONDITION_FAILED, "fast reply consumer does not exist");
+                    };
+                    properties.reply_to = Some(name.as_str().as_bytes());
+                }
+                self.expects = self.route(broker, shared, properties, length as u32, is_mandatory)?;
+            }
+            (Expects::Body { missing, .. }, Frame::Body(part)) if part.len() > *missing => {
+                return refuse(
+                    FRAME_ERROR,
+                    format!("the body must end after {missing} more bytes, got {}", part.len()),
+                );
+            }
+            (Expects::Body { missing, fate, .. }, Frame::Body(part)) => {
+                *missing -= part.len();
+                match fate {
+                    Fate::Stored(_) => self.content.extend_from_slice(part),
+                    Fate::Returned => Frame::encode_body(part, shared.frame_bytes, self.channel, &mut self.content),
+                    Fate::Dropped | Fate::Refused(_) => {}
+                }
+            }
+            _ => {
+                return refuse(
+                    UNEXPECTED_FRAME,
+                    "a message must be basic.publish, a content header and its body, in this order",
+                );
+            }
+        }
+        if let Expects::Body { missing: 0, .. } = self.expects
+            && let Expects::Body { arrival, fate, .. } = std::mem::take(&mut self.expects)
+        {
+            self.finish(broker, shared, arrival, fate, txn)?;
+        }
+        Ok(())
+    }
+
+    fn route(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        properties: Properties<'_>,
+        length: u32,
+        is_mandatory: bool,
+    ) -> Result<Expects, Stop> {
+        let (relay, envelope) = (
+            self.relay.as_mut().expect("the message has begun"),
+            Envelope { exchange: &self.exchange, key: &self.key },
+        );
+        broker
+            .check_message(relay, None, || properties.user_id)
+            .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
+        let (fate, delay_ms) =
+            match relay.address_exchange(broker, envelope, properties.headers.unwrap_or_default(), &[]) {
+                Ok(routing) if routing.copies > 0 => (Fate::Stored(routing.copies), routing.delay_ms),
+                Ok(_) => (if is_mandatory { Fate::Returned } else { Fate::Dropped }, 0),
+                Err(error) if error.kind == ErrorKind::NotJoined => (Fate::Refused(error.into()), 0),
+                Err(error) => return Err(error.into()),
+            };
+        let user = shared.session.peer.user.user().filter(|_| broker.env().populates_user_id);
+        let stored = Properties { user_id: user.map(|name| name.as_bytes()).or(properties.user_id), ..properties };
+        let incoming = Incoming { envelope, properties: stored, length, delay_ms, broker_ms: broker.env().broker_ms };
+        let arrival = incoming.encode(&mut shared.buffers, &mut self.content).map_err(Error::from)?;
+        if let Fate::Returned = fate {
+            self.content.clear();
+            let method =
+                Method::Return { code: NO_ROUTE.0, text: NO_ROUTE.1, exchange: &self.exchange, key: &self.key };
+            Frame::Method(method).encode(self.channel, &mut self.content);
+            Frame::Header(length.into(), properties).encode(self.channel, &mut self.content);
+        }
+        Ok(Expects::Body { arrival, missing: length as usize, fate })
+    }
+
+    fn finish(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        arrival: Arrival,
+        fate: Fate,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        self.published += u64::from(self.confirms);
+        let (confirm, relay) =
+            (self.confirms.then_some(self.published), self.relay.as_mut().expect("the message has begun"));
+        let body = match fate {
+            Fate::Stored(copies) => {
+                shared.copied_bytes += copies * self.content.len();
+                Ok(if self.content.len() > LARGE_FROM_BYTES {
+                    Body::Large(&[], std::mem::take(&mut self.content).into())
+                } else {
+                    Body::Small(Payload::Slice(&self.content))
+                })
+            }
+            Fate::Returned => {
+                shared.excess_bytes += self.content.len();
+                shared.output.next_frame().append(&mut self.content);
+                Ok(Body::Small(Payload::Slice(&[])))
+            }
+            Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
+            Fate::Refused(error) => Err(*error),
+        };
+        let identity = arrival.duplicate_id.filter(|_| broker.env().config.duplicate_ids.max > 0).map(Identity::Id);
+        let pacing = if self.confirms || txn.is_some() { Pacing::Refusable } else { Pacing::Unrefusable };
+        let result = body.and_then(|body| {
+            shared.session.publish(broker, relay, Message { head: arrival.head, body, confirm, identity, txn, pacing })
+        });
+        shared.is_dirty = true;
+        shared.wait = if relay.producer_state().has_backlog {
+            Some(Wait::Backlog(self.channel))
+        } else {
+            (shared.copied_bytes > TURN_BYTES).then_some(Wait::NextTurn)
+        };
+        self.content.clear();
+        self.content.shrink_to(KEPT_BYTES);
+        match result {
+            // A transaction must not commit without the message.
+            Err(error) if txn.is_some() => return Err(error.into()),
+            Err(error) | Ok(Published::Refused(error)) => self.on_refused(broker, shared, confirm, &error),
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, answer: Answer) -> Result<(), Stop> {
+        match answer {
+            Answer::Confirmed { first, last } => self.confirm(shared, first, last),
+            Answer::Rejected { tag, error } => self.on_refused(broker, shared, Some(tag), &error),
+            Answer::Producer(signal) if let Some(relay) = &mut self.relay => {
+                for resumed in shared.session.on_signal(broker, relay, signal, 0).0 {
+                    shared.wait.take_if(|wait| *wait == Wait::Backlog(self.channel));
+                    if let Published::Refused(error) = resumed.result {
+                        self.on_refused(broker, shared, resumed.confirm, &error);
+                    }
+                }
+            }
+            Answer::Ended(error) => return Err(error.into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// One frame can stand for several messages only if all before them are answered.
+    fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
+        (self.answered, self.highest) = (self.answered + last - first + 1, self.highest.max(last));
+        if (self.answered, self.highest) == (last, last) {
+            return shared.write(self.channel, Method::Ack { tag: last, multiple: first < last });
+        }
+        (first..=last).for_each(|tag| shared.write(self.channel, Method::Ack { tag, multiple: false }));
+    }
+
+    #[cold]
+    fn on_refused(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, confirm: Option<u64>, error: &Error) {
+        // It is as if the queue had been deleted just after the message arrived. Its other queues have stored it.
+        if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) {
+            return confirm.into_iter().for_each(|tag| self.confirm(shared, tag, tag));
+        }
+        shared.warn(broker, error);
+        if let Some(tag) = confirm {
+            (self.answered, self.highest) = (self.answered + 1, self.highest.max(tag));
+            shared.write(self.channel, Method::Nack { tag, multiple: false, requeue: false });
+        }
+    }
+
+    pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        std::mem::take(self)
+            .relay
+            .into_iter()
+            .for_each(|relay| shared.end_link(broker, Link::Producer(relay), CloseReason::Lost));
+    }
+}

@@ -1,0 +1,233 @@
+//! One consumer link, and the frames of its deliveries. Frames cannot be interleaved, so a connection sends one large
+//! message at a time.
+
+use super::shared::Shared;
+use crate::content::amqp091::{Buffers, describe};
+use crate::content::stomp::{self, Outgoing};
+use crate::content::stream::{Outline, Target};
+use crate::links::{Broker, DeliveryId, Window};
+use crate::mail::{Answer, LinkRef};
+use crate::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
+use bytes::Bytes;
+use packhorse_amqp091::{Frame, Method};
+use packhorse_model::QueueName;
+use std::collections::VecDeque;
+
+/// The limit on unacknowledged messages when the client sets none.
+pub(super) const MAX_PREFETCH: u32 = 1 << 20;
+
+pub(super) enum Mode {
+    /// With its tag.
+    Consuming(Box<str>),
+    /// A `basic.get` waits, and so many other messages were ready.
+    Fetching(u32),
+    /// It only holds unacknowledged messages.
+    Idle,
+}
+
+pub(super) struct Terms {
+    pub(super) link: LinkRef,
+    pub(super) queue: QueueName,
+    pub(super) mode: Mode,
+    pub(super) no_ack: bool,
+    /// The prefetch count when it began.
+    pub(super) prefetch: u32,
+    pub(super) unacked: u32,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Sent {
+    pub(super) tag: u64,
+    pub(super) subscriber: u32,
+    pub(super) delivery: DeliveryId,
+}
+
+/// A channel's deliveries, and its limits on them.
+pub(super) struct Ledger {
+    /// In the order of their tags.
+    pub(super) unacked: VecDeque<Sent>,
+    last_tag: u64,
+    /// The large message that is being sent. It cannot be acknowledged yet.
+    unfinished: Option<Sent>,
+    pub(super) global_prefetch: u32,
+    /// A count that was set after the latest consumer began, and so is meant for those that run.
+    pub(super) late_prefetch: Option<u32>,
+}
+
+impl Default for Ledger {
+    fn default() -> Ledger {
+        Ledger {
+            unacked: VecDeque::new(),
+            last_tag: 0,
+            unfinished: None,
+            global_prefetch: u32::MAX,
+            late_prefetch: None,
+        }
+    }
+}
+
+impl Terms {
+    pub(super) fn allowed(&self, ledger: &Ledger) -> u32 {
+        match self.mode {
+            Mode::Idle => 0,
+            Mode::Fetching(_) => 1,
+            Mode::Consuming(_) if self.no_ack => MAX_PREFETCH,
+            Mode::Consuming(_) => {
+                let own = ledger.late_prefetch.unwrap_or(self.prefetch).saturating_sub(self.unacked);
+                own.min(ledger.global_prefetch.saturating_sub(ledger.unacked.len() as u32))
+            }
+        }
+    }
+}
+
+pub(super) struct Subscriber {
+    pub(super) pump: Pump,
+    pub(super) terms: Terms,
+    pub(super) awaits_turn: bool,
+}
+
+impl Subscriber {
+    /// Runs the pump. If the subscriber may not write afterwards, it waits for its turn.
+    #[inline]
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        ledger: &mut Ledger,
+        answer: Option<Answer>,
+    ) {
+        let Shared { session, output, buffers, streaming, frame_bytes, turns, .. } = shared;
+        let mut writer = Writer {
+            output,
+            buffers,
+            streaming,
+            frame_bytes: *frame_bytes,
+            ledger,
+            terms: &mut self.terms,
+            may_write: !session.peer.is_lost,
+        };
+        self.pump.pump(broker, &mut session.txns, answer, &mut writer);
+        if writer.is_suspended() && !std::mem::replace(&mut self.awaits_turn, true) {
+            turns.push_back(self.terms.link);
+        }
+    }
+}
+
+struct Writer<'a> {
+    output: &'a mut Output,
+    buffers: &'a mut Buffers,
+    streaming: &'a mut Option<LinkRef>,
+    frame_bytes: usize,
+    ledger: &'a mut Ledger,
+    terms: &'a mut Terms,
+    may_write: bool,
+}
+
+impl Writer<'_> {
+    /// Returns the delivery if it needs an acknowledgement.
+    fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
+        let (terms, about) = (&mut *self.terms, &delivery.message);
+        let history = stomp::Delivery { head: &about.head, deliveries: about.deliveries, overlay: None };
+        let message = match stored {
+            Stored::Whole(content) => Outgoing::whole(history, content),
+            Stored::Outline(outline) => Outgoing::streamed(history, outline),
+        };
+        let (from, properties) = describe(&message, terms.queue.as_str(), self.buffers);
+        let (tag, redelivered, exchange, key) =
+            (self.ledger.last_tag + 1, about.deliveries > 0, from.exchange, from.key);
+        let method = match terms.mode {
+            Mode::Consuming(ref consumer) => Method::Deliver { consumer, tag, redelivered, exchange, key },
+            Mode::Fetching(messages) => Method::GetOk { tag, redelivered, exchange, key, messages },
+            Mode::Idle => unreachable!("an idle subscriber has no credit"),
+        };
+        let (out, channel) = (self.output.next_frame(), terms.link.link as u16);
+        let start = out.len();
+        Frame::Method(method).encode(channel, out);
+        let size = Frame::Header(message.body.len() as u64 + message.unread, properties).encode(channel, out);
+        if size > self.frame_bytes {
+            out.truncate(start);
+            let (sequence, limit) = (about.key.sequence, self.frame_bytes);
+            return Err(Unsent::TooLarge(format!(
+                "message {sequence} is left to other consumers: its headers must fit into frame_max = {limit}, got {size} bytes"
+            )));
+        }
+        Frame::encode_body(&message.body, self.frame_bytes, channel, out);
+        if let Mode::Fetching(_) = terms.mode {
+            terms.mode = Mode::Idle;
+        }
+        (self.ledger.last_tag, terms.unacked) = (tag, terms.unacked + u32::from(!terms.no_ack));
+        Ok(delivery.id.filter(|_| !terms.no_ack).map(|delivery| Sent {
+            tag,
+            subscriber: terms.link.generation,
+            delivery,
+        }))
+    }
+
+    /// A waiting method and the other subscribers come before this one's next message.
+    fn end_streaming(&mut self) {
+        (*self.streaming, self.may_write) = (None, false);
+    }
+}
+
+impl Sink for Writer<'_> {
+    /// Both protocols carry a body as plain bytes.
+    fn target(&self) -> Target {
+        Target::Stomp
+    }
+
+    fn window(&self) -> Window {
+        Window { credit: self.terms.allowed(self.ledger), drain: matches!(self.terms.mode, Mode::Fetching(_)) }
+    }
+
+    fn can_begin(&self) -> bool {
+        !self.is_suspended() && self.terms.allowed(self.ledger) > 0
+    }
+
+    fn can_continue(&self) -> bool {
+        self.may_write && self.output.fill().has_space
+    }
+
+    fn is_suspended(&self) -> bool {
+        !self.may_write || !self.output.fill().is_ready || self.streaming.is_some()
+    }
+
+    fn settles_when_written(&self) -> bool {
+        self.terms.no_ack
+    }
+
+    fn send(&mut self, _: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        self.write(delivery, Stored::Whole(content)).map(|sent| self.ledger.unacked.extend(sent))
+    }
+
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        *self.streaming = Some(self.terms.link);
+        Ok(())
+    }
+
+    fn begin(&mut self, _: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+        self.ledger.unfinished =
+            self.write(delivery, Stored::Outline(outline)).inspect_err(|_| self.end_streaming())?;
+        self.output.stream(Piece::Open { trailer: Vec::new() });
+        Ok(false)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        let mut frames = Vec::new();
+        Frame::encode_body(&chunk, self.frame_bytes, self.terms.link.link as u16, &mut frames);
+        self.output.stream(Piece::Chunk { bytes: &frames, is_last });
+        if is_last {
+            self.ledger.unacked.extend(self.ledger.unfinished.take());
+            self.end_streaming();
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        self.end_streaming();
+    }
+
+    fn drained(&mut self) {
+        self.terms.mode = Mode::Idle;
+        Frame::Method(Method::GetEmpty).encode(self.terms.link.link as u16, self.output.next_frame());
+    }
+}

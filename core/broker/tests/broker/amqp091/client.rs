@@ -1,0 +1,180 @@
+//! A client with one channel. Commands are separated by semicolons, and have words, `+flags` and `name=value` arguments.
+//! The word `-` is the empty name.
+
+use crate::world::World;
+use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Properties, Table, Value};
+
+const FRAME_BYTES: usize = 128 << 10;
+
+pub(crate) struct Rabbit {
+    pub(crate) pipe: usize,
+    /// Of the latest message.
+    pub(crate) headers: Vec<u8>,
+    pub(crate) reply_to: String,
+    pub(crate) key: String,
+}
+
+impl Rabbit {
+    pub(crate) fn connect(world: &mut World) -> Rabbit {
+        Rabbit::connect_as(world, "guest")
+    }
+
+    pub(crate) fn connect_as(world: &mut World, user: &str) -> Rabbit {
+        let pipe = world.pipe(world.next_shard(), true);
+        let mut client = Rabbit { pipe, headers: Vec::new(), reply_to: String::new(), key: String::new() };
+        let (out, response) = (&mut world.pipes[pipe].to_broker, format!("\0{user}\0secret"));
+        let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
+        let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
+        out.extend(PROTOCOL_HEADER);
+        for method in [
+            Method::StartOk {
+                properties: Table(&properties),
+                mechanism: "PLAIN",
+                response: response.as_bytes(),
+                locale: "",
+            },
+            Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 },
+            Method::Open { virtual_host: "/", capabilities: "", insist: false },
+        ] {
+            Frame::Method(method).encode(0, out);
+        }
+        client.expect(world, "open", "");
+        client
+    }
+
+    pub(crate) fn write(&self, world: &mut World, commands: &str) {
+        commands.split_terminator(';').for_each(|command| encode(command, &mut world.pipes[self.pipe].to_broker));
+    }
+
+    /// Returns the bodies, confirms, counts and errors that arrive. A redelivery has a star, and a long body is its length.
+    pub(crate) fn exchange(&mut self, world: &mut World, commands: &str) -> String {
+        self.write(world, commands);
+        world.run();
+        let (bytes, mut events, mut length) =
+            (std::mem::take(&mut world.pipes[self.pipe].from_broker), String::new(), (0, 0));
+        let mut input = &bytes[..];
+        while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
+            events += &match frame {
+                Frame::Method(Method::Deliver { redelivered, key, .. } | Method::GetOk { redelivered, key, .. }) => {
+                    self.key = key.into();
+                    if redelivered { " *" } else { " " }.into()
+                }
+                Frame::Header(size, properties) => {
+                    (length, self.headers) = ((0, size as usize), properties.headers.unwrap_or_default().0.into());
+                    self.reply_to = String::from_utf8_lossy(properties.reply_to.unwrap_or_default()).into();
+                    continue;
+                }
+                Frame::Body(body) if length.1 < 100 => String::from_utf8_lossy(body).into(),
+                Frame::Body(part) => {
+                    length.0 += part.iter().filter(|byte| **byte == b'x').count();
+                    if length.0 == length.1 { length.0.to_string() } else { continue }
+                }
+                Frame::Method(Method::Return { .. }) => " returned:".into(),
+                Frame::Method(Method::Ack { tag, .. }) => format!(" ack:{tag}"),
+                Frame::Method(Method::Nack { tag, .. }) => format!(" nack:{tag}"),
+                Frame::Method(Method::GetEmpty) => " empty".into(),
+                Frame::Method(Method::Cancel { .. }) => " cancelled".into(),
+                Frame::Method(Method::QueueDeclareOk { messages, consumers, .. }) => format!(" {messages}/{consumers}"),
+                Frame::Method(Method::Close { code, text, .. } | Method::ChannelClose { code, text, .. }) => {
+                    println!("{text}");
+                    self.write(world, "closed; open");
+                    format!(" {code}")
+                }
+                _ => continue,
+            };
+        }
+        events.trim().into()
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&mut self, world: &mut World, commands: &str, expected: &str) {
+        assert_eq!(self.exchange(world, commands), expected, "{commands}");
+    }
+
+    /// Consumes all of a queue.
+    #[track_caller]
+    pub(crate) fn drain(&mut self, world: &mut World, queue: &str, expected: &str) {
+        self.expect(world, &format!("consume {queue} +no-ack"), expected);
+        self.expect(world, &format!("cancel {queue}"), "");
+    }
+}
+
+fn encode(command: &str, out: &mut Vec<u8>) {
+    let has = |flag: &str| command.split(' ').any(|word| word.strip_prefix('+') == Some(flag));
+    let pairs = || command.split(' ').filter_map(|word| word.split_once('='));
+    let get = |name| pairs().find(|(key, _)| *key == name).map(|(_, value)| value);
+    let table = Table::encode(pairs().map(|(name, text)| (name, text.parse().map_or(text.into(), Value::I32))));
+    let words = command
+        .split_whitespace()
+        .filter(|word| !word.contains(['+', '=']))
+        .map(|word| if word == "-" { "" } else { word });
+    let (arguments, no_wait, no_ack, exclusive, auto_delete) =
+        (Table(&table), true, has("no-ack"), has("exclusive"), has("auto-delete"));
+    let method = match words.collect::<Vec<_>>()[..] {
+        ["open"] => Method::ChannelOpen,
+        ["close"] => Method::ChannelClose { code: 200, text: "", class: 0, method: 0 },
+        ["closed"] => Method::ChannelCloseOk,
+        ["exchange", exchange, kind] => Method::ExchangeDeclare {
+            exchange,
+            kind,
+            passive: false,
+            durable: true,
+            auto_delete,
+            internal: has("internal"),
+            no_wait,
+            arguments,
+        },
+        [verb @ ("queue" | "count"), queue] => Method::QueueDeclare {
+            queue,
+            passive: verb == "count",
+            durable: true,
+            exclusive,
+            auto_delete,
+            no_wait: verb == "queue",
+            arguments,
+        },
+        ["bind", exchange, queue, key] => Method::QueueBind { queue, exchange, key, no_wait, arguments },
+        ["chain", source, destination, key] => Method::ExchangeBind { destination, source, key, no_wait, arguments },
+        ["purge", queue] => Method::QueuePurge { queue, no_wait },
+        ["delete", queue] => {
+            Method::QueueDelete { queue, if_unused: has("if-unused"), if_empty: has("if-empty"), no_wait }
+        }
+        ["qos", count] => {
+            Method::Qos { prefetch_size: 0, prefetch_count: count.parse().unwrap(), global: has("global") }
+        }
+        ["consume", queue] => {
+            Method::Consume { queue, consumer: queue, no_local: false, no_ack, exclusive, no_wait, arguments }
+        }
+        ["cancel", consumer] => Method::Cancel { consumer, no_wait },
+        ["get", queue] => Method::Get { queue, no_ack },
+        ["ack", tag] => Method::Ack { tag: tag.parse().unwrap(), multiple: has("multiple") },
+        ["reject", tag] => Method::Reject { tag: tag.parse().unwrap(), requeue: has("requeue") },
+        ["confirms"] => Method::ConfirmSelect { no_wait },
+        ["transacted"] => Method::TxSelect,
+        ["commit"] => Method::TxCommit,
+        ["rollback"] => Method::TxRollback,
+        ["send", exchange, key, ref bodies @ ..] => {
+            let [expiration, reply_to, user_id] =
+                ["expiration", "reply-to", "user-id"].map(|name| get(name).map(str::as_bytes));
+            let priority = get("priority").map(|text| text.parse().unwrap());
+            let properties = Properties {
+                headers: Some(arguments),
+                delivery_mode: Some(2),
+                priority,
+                expiration,
+                reply_to,
+                user_id,
+                ..Properties::default()
+            };
+            for body in bodies.iter().map(|text| text.parse().map_or(text.to_string(), |length| "x".repeat(length))) {
+                Frame::Method(Method::Publish { exchange, key, mandatory: has("mandatory"), immediate: false })
+                    .encode(1, out);
+                Frame::Header(body.len() as u64, properties).encode(1, out);
+                Frame::encode_body(body.as_bytes(), FRAME_BYTES, 1, out);
+            }
+            return;
+        }
+        _ => panic!("unknown command {command}"),
+    };
+    Frame::Method(method).encode(1, out);
+}

@@ -1,0 +1,93 @@
+//! Routing, permissions, and the other protocols.
+
+use super::client::Rabbit;
+use crate::permissions::users;
+use crate::world::each;
+
+#[test]
+fn each_kind_routes_after_a_restart_and_loops_end() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "exchange e topic alternate-exchange=amq.headers; queue t; queue d; queue h", "");
+        c.expect(world, "bind e t a.#; bind e t *.b; chain e amq.direct a.*; chain amq.direct e a.b", "");
+        c.expect(world, "bind amq.direct d a.b; bind amq.headers h - x-match=any n=1 color=red", "");
+        world.restart();
+        c = Rabbit::connect(world);
+        c.expect(world, "send e a.b ab; send e a a; send e z one n=1; send e z two n=2 +mandatory", "returned:two");
+        c.drain(world, "t", "ab a");
+        c.drain(world, "d", "ab");
+        c.drain(world, "h", "one");
+    });
+}
+
+#[test]
+fn bindings_and_auto_delete_exchanges_end_with_their_queue() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "exchange e fanout +auto-delete; queue q; bind e q -; bind amq.fanout q -; consume q", "");
+        c.expect(world, "delete q; queue q; send amq.fanout - x +mandatory", "cancelled returned:x");
+        c.expect(world, "send e - x", "404");
+    });
+}
+
+#[test]
+fn a_delay_survives_a_crash() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "exchange e x-delayed-message x-delayed-type=fanout; queue q; bind e q -", "");
+        c.expect(world, "confirms; send e - x x-delay=5000", "ack:1");
+        world.crash(1);
+        c = Rabbit::connect(world);
+        c.expect(world, "consume q", "");
+        world.pass(5_100);
+        c.expect(world, "", "x");
+    });
+}
+
+#[test]
+fn other_protocols_publish_to_exchanges_and_share_the_queues() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue a; queue b; bind amq.topic a k.*; bind amq.topic b #", "");
+        let stomp = world.stomp("");
+        stomp.expect(world, "SEND destination:/exchange/amq.topic/k.1 receipt:1|x", "RECEIPT 1");
+        stomp.expect_refusal(world, "SEND destination:/exchange/amq.direct/k", "no queue for the routing key");
+        c.drain(world, "a", "x");
+        assert_eq!(c.key, "k.1");
+        c.expect(world, "send - b y n=7", "");
+        stomp.expect(world, "SUBSCRIBE id:0 destination:b selector:n=7", "y");
+        world.fill("/exchanges/amq.topic/k.2", 0..2000);
+        assert_eq!([world.counts("a").0, world.counts("b").0], [2000, 2001]);
+    });
+}
+
+#[test]
+fn no_route_bypasses_a_permission() {
+    each(|world| {
+        world.set_users(users(&[("ann", "a.#=send,receive,create"), ("root", "admin")]));
+        let (mut root, mut ann) = (Rabbit::connect_as(world, "root"), Rabbit::connect_as(world, "ann"));
+        root.expect(world, "queue secret; exchange private fanout; queue a.shared", "");
+        ann.expect(world, "exchange a.e fanout; queue a.q x-dead-letter-exchange=; bind a.e a.q -", "");
+        for commands in [
+            "send - secret x",
+            "send private - x",
+            "bind private a.q -",
+            "bind a.e secret -",
+            "chain a.e private -",
+            "get secret",
+            "count secret",
+            "purge secret",
+            "delete a.shared",
+            "exchange a.f direct alternate-exchange=private",
+            "queue a.r x-dead-letter-exchange=private",
+            "queue a.r x-dead-letter-exchange= x-dead-letter-routing-key=secret",
+        ] {
+            ann.expect(world, commands, "403");
+        }
+        ann.expect(world, "send - a.q x user-id=root", "406");
+        ann.expect(world, "send a.e secret x; get a.q", "x");
+        ann.expect(world, "reject 1", "");
+        root.expect(world, "count secret; count DLQ", "0/0 1/0");
+        ann.expect(world, "delete a.q", "");
+    });
+}

@@ -1,0 +1,135 @@
+//! Queue arguments, dead-letter exchanges, and the ends of queues.
+
+use super::client::Rabbit;
+use crate::world::each;
+use packhorse_amqp091::{Table, Value};
+use packhorse_broker::Lost;
+
+#[test]
+fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
+    each(|world| {
+        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        c.expect(world, "queue a +exclusive", "");
+        other.expect(world, "queue b +exclusive; consume a", "405");
+        world.stomp("").expect_refusal(world, "SUBSCRIBE id:0 destination:a", "exclusive");
+        world.cut_pipe(c.pipe, Lost::Eof);
+        world.run();
+        assert_eq!([world.exists("a"), world.exists("b")], [false, true]);
+        world.crash(1);
+        world.run();
+        assert!(!world.exists("b"));
+    });
+}
+
+#[test]
+fn an_auto_delete_queue_ends_with_its_last_consumer() {
+    each(|world| {
+        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        c.expect(world, "queue q +auto-delete; send - q x; get q +no-ack", "x");
+        c.expect(world, "consume q", "");
+        other.expect(world, "consume q +exclusive", "403");
+        other.expect(world, "consume q; cancel q; count q", "0/1");
+        c.expect(world, "cancel q; count q", "404");
+    });
+}
+
+#[test]
+fn a_queue_expires_only_while_it_is_unused() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-expires=2000; consume q", "");
+        world.pass(9_000);
+        c.expect(world, "cancel q", "");
+        for exists in [true, false] {
+            world.pass(1_500);
+            assert_eq!(world.exists("q"), exists);
+        }
+    });
+}
+
+#[test]
+fn priorities_and_limits_follow_the_arguments() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        for (arguments, expected) in [
+            ("", "a b c d"),
+            ("x-max-priority=3", "c d b a"),
+            ("x-max-priority=10", "d c b a"),
+            ("x-max-length=2", "c d"),
+            ("x-max-length=2 x-overflow=reject-publish", "a b"),
+        ] {
+            c.expect(world, &format!("delete q; queue q {arguments}"), "");
+            c.expect(world, "send - q a; send - q b priority=1; send - q c priority=9; send - q d priority=10", "");
+            c.drain(world, "q", expected);
+        }
+        assert!(!world.exists("DLQ"));
+    });
+}
+
+#[test]
+fn a_retry_cycle_counts_its_deaths() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-dead-letter-exchange= x-dead-letter-routing-key=wait", "");
+        c.expect(world, "queue wait x-message-ttl=500 x-dead-letter-exchange=amq.fanout; bind amq.fanout q -", "");
+        for body in ["x", "2500000"] {
+            c.expect(world, &format!("close; open; send - q {body} expiration=60000; consume q"), body);
+            for count in 1..=2 {
+                c.expect(world, &format!("reject {count}"), "");
+                world.pass(1_000);
+                c.expect(world, "", body);
+                let deaths = Table(&c.headers).get("x-death").unwrap().items().map(|death| {
+                    let Value::Table(death) = death else { panic!("{death:?}") };
+                    ["queue", "reason", "count"].map(|name| death.get(name).unwrap())
+                });
+                let count = Value::I64(count);
+                assert_eq!(
+                    Vec::from_iter(deaths),
+                    [["wait".into(), "expired".into(), count], ["q".into(), "rejected".into(), count]]
+                );
+            }
+            c.expect(world, "ack 3", "");
+        }
+    });
+}
+
+#[test]
+fn a_dead_letter_waits_for_a_full_queue_and_leaves_an_endless_cycle() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q x-dead-letter-exchange=amq.fanout; queue a; queue b x-max-length=1 x-overflow=reject-publish",
+            "",
+        );
+        c.expect(world, "bind amq.fanout a -; bind amq.fanout b -; send - q x y expiration=10", "");
+        c.expect(world, "queue cycle x-message-ttl=10 x-dead-letter-exchange=; send - cycle z", "");
+        for (queue, expected) in [("b", "x"), ("b", "y"), ("a", "x y"), ("DLQ", "z")] {
+            world.pass(5_000);
+            c.drain(world, queue, expected);
+        }
+    });
+}
+
+#[test]
+fn a_dead_letter_reaches_each_queue_once_across_crashes() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(
+            world,
+            "queue q x-dead-letter-exchange=amq.fanout; queue a; queue b; bind amq.fanout a -; bind amq.fanout b -",
+            "",
+        );
+        for seed in 0..16 {
+            c.expect(world, "send - q x expiration=100; count q", "1/0");
+            world.hold_store();
+            world.pass(1_000);
+            (0..seed % 4).for_each(|_| world.flush());
+            world.crash(seed);
+            world.free_store();
+            world.pass(3_000);
+            c = Rabbit::connect(world);
+            c.expect(world, "count q; count a; count b; purge a; purge b", "0/0 1/0 1/0");
+        }
+    });
+}

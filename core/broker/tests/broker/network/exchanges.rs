@@ -1,0 +1,53 @@
+//! AMQP 0-9-1 in a cluster.
+
+use super::fairness::clusters;
+use super::{A, B, C};
+use crate::amqp091::client::Rabbit;
+
+/// Each step has a node, the commands of its client, and what that client has received afterwards.
+fn play(steps: &[(usize, &str, &str)]) {
+    clusters(|mesh| {
+        let mut clients = [A, B, C].map(|node| Rabbit::connect(&mut mesh[node]));
+        for &(node, commands, expected) in steps {
+            clients[node].write(&mut mesh[node], commands);
+            mesh.pass(1_000);
+            assert_eq!(clients[node].exchange(&mut mesh[node], ""), expected, "{commands}");
+        }
+    });
+}
+
+#[test]
+fn bindings_counts_and_dead_letters_span_the_nodes() {
+    play(&[
+        (A, "exchange e topic; queue q x-dead-letter-exchange=e x-dead-letter-routing-key=dead; bind e q a.*", ""),
+        (B, "queue dead; bind e dead dead; send e a.1 x y z", ""),
+        (C, "count q; get q", "3/0 x"),
+        (C, "reject 1; purge q", ""),
+        (A, "count q; consume dead", "0/0 x"),
+        (B, "delete dead +if-unused", "406"),
+        (B, "delete q; queue q; bind e q b", ""),
+        (C, "send e a.1 old +mandatory; send e b new; consume q", "returned:old new"),
+    ]);
+}
+
+#[test]
+fn a_consumer_on_any_node_keeps_a_queue() {
+    play(&[
+        (A, "queue q +auto-delete x-expires=1500; consume q", ""),
+        (B, "consume q", ""),
+        (A, "cancel q", ""),
+        (C, "send - q x", ""),
+        (B, "", "x"),
+        (C, "count q", "0/1"),
+        (B, "close", ""),
+        (A, "count q", "404"),
+    ]);
+}
+
+#[test]
+fn a_queue_expires_only_if_no_node_uses_it() {
+    let used = [(B, "get q", "empty"); 4];
+    play(
+        &[&[(A, "queue q x-expires=1500", "")], &used[..], &[(A, "", ""), (A, "", ""), (C, "count q", "404")]].concat(),
+    );
+}
