@@ -59,6 +59,9 @@ pub(crate) enum Verb {
     /// List, create and delete the subscriptions of topics
     #[command(subcommand)]
     Subscription(crate::topics::SubscriptionVerb),
+    /// Manage the exchanges of AMQP 0-9-1 and their bindings
+    #[command(subcommand)]
+    Exchange(crate::exchange::ExchangeVerb),
     /// List, create and delete rules that copy or redirect messages
     #[command(subcommand)]
     Forward(crate::forward::ForwardVerb),

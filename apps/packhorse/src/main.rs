@@ -16,6 +16,7 @@ mod clients;
 mod credentials;
 mod definitions;
 mod endpoint;
+mod exchange;
 mod forward;
 mod generate;
 mod http;
@@ -154,6 +155,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Link(verb) => clients::run::<LinkPage, _>(&verb, |filters| filters.queue.as_deref()),
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
+        Verb::Exchange(verb) => exchange::run(verb),
         Verb::Forward(verb) => forward::run(verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),

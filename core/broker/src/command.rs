@@ -26,7 +26,7 @@ pub use network::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
     Traffic,
 };
-pub use routing::{ForwardingRule, RoutingCommand, RoutingReply};
+pub use routing::{BindingDefinition, ExchangeDefinition, ForwardingRule, RoutingCommand, RoutingReply};
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};

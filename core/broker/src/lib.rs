@@ -37,6 +37,7 @@ pub use command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport, Refusal,
     RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
 };
+pub use command::{BindingDefinition, ExchangeDefinition, ForwardingRule, RoutingCommand, RoutingReply};
 pub use command::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
 };
@@ -48,7 +49,6 @@ pub use command::{CatalogConflict, CatalogReport};
 pub use command::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates, Removal, Scan, Slice,
 };
-pub use command::{ForwardingRule, RoutingCommand, RoutingReply};
 pub use command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use command::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use command::{SettingsCommand, SettingsReport};

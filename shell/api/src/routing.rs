@@ -1,6 +1,7 @@
-//! Forwarding rules.
+//! Forwarding rules and exchanges.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A rule that copies or redirects the messages that are sent to an address.
 #[derive(Deserialize, Serialize)]
@@ -56,5 +57,72 @@ fn one_or_more<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<
     })
 }
 
-responses!(Forward, ForwardPage);
+/// An exchange of AMQP 0-9-1.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Exchange {
+    pub name: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub delayed: bool,
+    pub auto_delete: bool,
+    pub internal: bool,
+    pub alternate: Option<String>,
+}
+
+/// One page of exchanges.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ExchangePage {
+    pub exchanges: Vec<Exchange>,
+    /// The `after` value for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// The definition of an exchange.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ExchangeArguments {
+    /// `direct`, which is the default, `fanout`, `topic` or `headers`.
+    #[serde(rename = "type")]
+    pub kind: Option<String>,
+    /// It delays a message by the milliseconds in its header `x-delay`.
+    pub delayed: Option<bool>,
+    /// It ends with its last binding.
+    pub auto_delete: Option<bool>,
+    /// Clients cannot publish to it.
+    pub internal: Option<bool>,
+    /// The exchange for the messages that match no binding.
+    pub alternate: Option<String>,
+}
+
+/// A binding from an exchange.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Binding {
+    /// The name of a queue, or with `to_exchange` that of an exchange.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required, min_length = 1))]
+    pub destination: String,
+    pub to_exchange: Option<bool>,
+    /// The routing key or pattern.
+    pub key: Option<String>,
+    /// For a headers exchange: `x-match` and the headers to match.
+    pub arguments: Option<BTreeMap<String, String>>,
+}
+
+/// One page of bindings.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct BindingPage {
+    pub bindings: Vec<Binding>,
+    /// The `after` value for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+responses!(Forward, ForwardPage, Exchange, ExchangePage, Binding, BindingPage);
 pages!(ForwardPage.forwards: Forward);
+pages!(ExchangePage.exchanges: Exchange);
+pages!(BindingPage.bindings: Binding);

@@ -15,6 +15,7 @@ mod database;
 mod definitions;
 mod directory;
 mod erased;
+mod exchanges;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod forwards;

@@ -6,8 +6,8 @@ use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::users::{self, permissions, tokens};
 use crate::{
-    backup, catalog, clients, definitions, forwards, network, operations, purge, queues, reload, settings, topics,
-    transactions,
+    backup, catalog, clients, definitions, exchanges, forwards, network, operations, purge, queues, reload, settings,
+    topics, transactions,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -93,6 +93,12 @@ routes! {
         GET "/links" Viewer => clients::list_links;
         GET "/links/{id}" Viewer => clients::get_link;
         DELETE "/links/{id}" Admin => clients::close_link;
+        GET "/exchanges" Viewer => exchanges::list_exchanges;
+        PUT "/exchanges/{name}" Admin => exchanges::put_exchange;
+        DELETE "/exchanges/{name}" Admin => exchanges::delete_exchange;
+        GET "/exchanges/{name}/bindings" Viewer => exchanges::list_bindings;
+        POST "/exchanges/{name}/bind" Admin => exchanges::bind;
+        POST "/exchanges/{name}/unbind" Admin => exchanges::unbind;
         GET "/forwards" Viewer => forwards::list_forwards;
         PUT "/forwards/{name}" Admin => forwards::put_forward;
         DELETE "/forwards/{name}" Admin => forwards::delete_forward;

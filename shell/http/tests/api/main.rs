@@ -2,6 +2,7 @@
 
 mod network;
 mod operations;
+mod routing;
 mod transactions;
 
 use packhorse_broker::{By, Command, Counters, Limit, ListPage, QueueReport, Refusal, RefusalKind, Reply, ShardReport};
@@ -70,6 +71,7 @@ fn play(shard: ShardId, command: Command) -> Reply {
         }
         Command::QueuePurge { name, .. } => not_found(&name),
         Command::Network(command) => Reply::Network(network::play(command)),
+        Command::Topics(packhorse_broker::TopicCommand::Routing(command)) => routing::play(command),
         other => transactions::play(shard, other),
     }
 }
@@ -379,7 +381,7 @@ fn the_document_describes_what_is_served() {
                 continue;
             }
             let url = match method {
-                "delete" if path.ends_with("{name}") => path.replace("{name}", "q1?force"),
+                "delete" if path.ends_with("queues/{name}") => path.replace("{name}", "q1?force"),
                 "delete" => path.replace("{name}", "q1"),
                 _ => path.replace("{name}", "a%2Fb%20%C3%BC").replace("{xid}", transactions::XID),
             };
@@ -391,7 +393,11 @@ fn the_document_describes_what_is_served() {
                 continue;
             }
             let body = if method == "post" && path.contains("/transactions/") { r#"{"reason": "r"}"# } else { "" };
-            let (status, body) = broker.ask(&method.to_uppercase(), &url, network::body(method, path).unwrap_or(body));
+            let (status, body) = broker.ask(
+                &method.to_uppercase(),
+                &url,
+                network::body(method, path).or(routing::body(method, path)).unwrap_or(body),
+            );
             if operation.is_null() {
                 assert!([405, 501].contains(&status), "{method} {path} is served and not described");
                 continue;
@@ -412,7 +418,7 @@ fn the_document_describes_what_is_served() {
             asked += 1;
         }
     }
-    assert_eq!(asked, 33, "operations");
+    assert_eq!(asked, 42, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
     assert_eq!(given, properties(&document, &document["components"]["schemas"]["Problem"]));

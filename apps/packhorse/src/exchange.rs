@@ -1,0 +1,143 @@
+//! `packhorse exchange`.
+
+use crate::CommandResult;
+use crate::cli::Online;
+use crate::http::{Answer, Method, body, encode, request};
+use crate::network::Paging;
+use crate::output::escape;
+use clap::{Args, Subcommand};
+use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage};
+
+const PATH: &str = "/api/v1/exchanges";
+
+#[derive(Subcommand)]
+pub(crate) enum ExchangeVerb {
+    /// List exchanges
+    List(Paging),
+    /// Create an exchange; succeeds if it already exists with the same properties
+    Create {
+        #[command(flatten)]
+        exchange: Named,
+        /// How it routes: direct, fanout, topic or headers
+        #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
+        kind: String,
+        /// Delay messages by the milliseconds in their header x-delay
+        #[arg(long)]
+        delayed: bool,
+        /// Refuse messages from clients
+        #[arg(long)]
+        internal: bool,
+        /// Exchange for the messages that match no binding
+        #[arg(long, value_name = "EXCHANGE")]
+        alternate: Option<String>,
+    },
+    /// Delete an exchange and its bindings
+    Delete(Named),
+    /// List the bindings from an exchange
+    Bindings {
+        /// Name of the exchange
+        name: String,
+        #[command(flatten)]
+        list: Paging,
+    },
+    /// Bind a queue or another exchange to an exchange
+    Bind(Bound),
+    /// Remove a binding
+    Unbind(Bound),
+}
+
+#[derive(Args)]
+pub(crate) struct Named {
+    /// Name of the exchange
+    name: String,
+    #[command(flatten)]
+    online: Online,
+}
+
+#[derive(Args)]
+pub(crate) struct Bound {
+    #[command(flatten)]
+    source: Named,
+    /// Queue that gets the messages
+    destination: String,
+    /// The destination is an exchange
+    #[arg(long)]
+    to_exchange: bool,
+    /// Routing key, or for a topic exchange a pattern
+    #[arg(long, value_name = "KEY")]
+    routing_key: Option<String>,
+    /// For a headers exchange: a header to match, or x-match=any; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    header: Vec<(String, String)>,
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("must be NAME=VALUE")
+}
+
+impl Named {
+    fn change(&self, method: Method, body: &str, verb: &str) -> CommandResult {
+        request(&self.online, method, &format!("{PATH}/{}", encode(&self.name)), body, |it: Answer<Exchange>| {
+            outln!("exchange {} {}", escape(&it.name), if it.status == 201 { "created" } else { verb });
+        })
+    }
+}
+
+impl Bound {
+    fn change(self, action: &str, done: &str) -> CommandResult {
+        let Bound { source: Named { name, online }, destination, to_exchange, routing_key, header } = self;
+        let binding = Binding {
+            destination,
+            to_exchange: Some(to_exchange),
+            key: routing_key,
+            arguments: Some(header.into_iter().collect()),
+        };
+        request(
+            &online,
+            Method::POST,
+            &format!("{PATH}/{}/{action}", encode(&name)),
+            &body(&binding),
+            |it: Answer<Binding>| {
+                outln!("{} {done} {}", escape(&it.destination), escape(&name));
+            },
+        )
+    }
+}
+
+pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
+    match verb {
+        ExchangeVerb::List(list) => {
+            list.print::<ExchangePage>(PATH, &[], &["EXCHANGE", "TYPE", "DELAYED", "INTERNAL", "ALTERNATE"], |it| {
+                cells![it.name, it.kind, it.delayed, it.internal, it.alternate]
+            })
+        }
+        ExchangeVerb::Create { exchange, kind, delayed, internal, alternate } => {
+            let arguments = ExchangeArguments {
+                kind: Some(kind),
+                delayed: Some(delayed),
+                auto_delete: None,
+                internal: Some(internal),
+                alternate,
+            };
+            exchange.change(Method::PUT, &body(&arguments), "exists")
+        }
+        ExchangeVerb::Delete(exchange) => exchange.change(Method::DELETE, "", "deleted"),
+        ExchangeVerb::Bindings { name, list } => list.print::<BindingPage>(
+            &format!("{PATH}/{}/bindings", encode(&name)),
+            &[],
+            &["DESTINATION", "KIND", "KEY", "HEADERS"],
+            |it| {
+                let headers =
+                    Vec::from_iter(it.arguments.iter().flatten().map(|(name, value)| format!("{name}={value}")));
+                cells![
+                    it.destination,
+                    if it.to_exchange == Some(true) { "exchange" } else { "queue" },
+                    it.key,
+                    headers.join(" ")
+                ]
+            },
+        ),
+        ExchangeVerb::Bind(binding) => binding.change("bind", "bound to"),
+        ExchangeVerb::Unbind(binding) => binding.change("unbind", "unbound from"),
+    }
+}

@@ -1,0 +1,24 @@
+//! The stand-in broker's forwarding rules and exchanges.
+
+use packhorse_broker::{Reply, RoutingCommand, RoutingReply, TopicReply};
+
+pub(crate) fn play(command: RoutingCommand) -> Reply {
+    Reply::Topics(TopicReply::Routing(match command {
+        RoutingCommand::RuleList => RoutingReply::Rules(Vec::new()),
+        RoutingCommand::RulePut(rule) => RoutingReply::Rule(rule, true),
+        RoutingCommand::RuleDelete(_) => RoutingReply::Rule(Default::default(), false),
+        RoutingCommand::ExchangeList(..) => RoutingReply::Exchanges(Vec::new()),
+        RoutingCommand::ExchangePut(exchange) => RoutingReply::Exchange(exchange, true),
+        RoutingCommand::ExchangeDelete(_) => RoutingReply::Exchange(Default::default(), false),
+        _ => RoutingReply::Bindings(vec![Default::default()]),
+    }))
+}
+
+/// Returns the body that a request needs.
+pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
+    match method {
+        "put" if path.contains("/forwards/") => Some(r#"{"from": "a", "to": "b"}"#),
+        "post" if path.contains("/exchanges/") => Some(r#"{"destination": "q"}"#),
+        _ => None,
+    }
+}
