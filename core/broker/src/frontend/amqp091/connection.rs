@@ -148,12 +148,12 @@ impl Connection {
                 self.phase = if self.login.run(broker, shared, *method)? { Phase::Open } else { Phase::Handshake }
             }
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
-                let (limit, highest) = (broker.env().config.max_sessions, self.login.max_channel);
-                if self.channels.len() >= limit.into() || id > highest {
+                let limit = self.login.max_channel;
+                if id > limit {
                     return refuse(
                         NOT_ALLOWED,
                         format!(
-                            "a connection may have {limit} channels (limits.max_sessions) with numbers up to {highest}, got {id}"
+                            "a channel number must be at most {limit} (channel_max, from limits.max_sessions), got {id}"
                         ),
                     );
                 }

@@ -77,7 +77,8 @@ impl Login {
         shared: &mut Shared,
         method: Method<'_>,
     ) -> Result<bool, Stop> {
-        let limit = broker.env().config.max_sessions;
+        // By default this is RabbitMQ's 2,047.
+        let limit = broker.env().config.max_sessions.saturating_mul(2) - 1;
         match (self.stage, method) {
             (Stage::Started | Stage::Accepted, Method::StartOk { properties, mechanism, response, .. }) => {
                 if self.stage == Stage::Started {
@@ -109,7 +110,7 @@ impl Login {
                         );
                     }
                 };
-                self.max_channel = if channel_max == 0 { u16::MAX } else { channel_max };
+                self.max_channel = if channel_max == 0 { limit } else { channel_max.min(limit) };
                 (self.stage, self.heartbeat_ms) = (Stage::Tuned, u64::from(heartbeat) * 1000);
             }
             (Stage::Tuned, Method::Open { virtual_host: "/", .. }) => {
