@@ -4,7 +4,8 @@
 use crate::{
     cell::{Cell, Check},
     rows::{
-        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, security, stomp, transactions,
+        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, scripted, security,
+        transactions,
     },
 };
 
@@ -187,10 +188,12 @@ pub(crate) const FEATURES: &[Feature] = &[
     killing("tls-external", security::tls_external),
     killing("websocket", security::websocket),
     killing("websocket-tls", security::websocket_tls),
-    killing("stomp-tcp", |cell| stomp::check(cell, "stomp", false)),
-    killing("stomp-tls", |cell| stomp::check(cell, "stomp_tls", false)),
-    killing("stomp-websocket", |cell| stomp::check(cell, "stomp", true)),
-    killing("stomp-websocket-tls", |cell| stomp::check(cell, "stomp_tls", true)),
+    killing("stomp-tcp", |cell| scripted::check(cell, "stomp", false)),
+    killing("stomp-tls", |cell| scripted::check(cell, "stomp_tls", false)),
+    killing("stomp-websocket", |cell| scripted::check(cell, "stomp", true)),
+    killing("stomp-websocket-tls", |cell| scripted::check(cell, "stomp_tls", true)),
+    killing("pika-tcp", |cell| scripted::check(cell, "amqp", false)),
+    killing("pika-tls", |cell| scripted::check(cell, "amqps", false)),
     killing("cluster-polling", cluster::polling),
     killing("jms-login", jms::login),
     row("jms-destinations", |cell| jms::check(cell, "destinations")),
@@ -208,6 +211,7 @@ pub(crate) const FEATURES: &[Feature] = &[
 ];
 
 const STOMP_CLIENTS: &str = "these rows run stomp.py in the column of Proton, and stompit in that of rhea";
+const PIKA: &str = "these rows run pika in the column of Proton";
 const JMS_API: &str = "the row tests the JMS API";
 const NO_POLL: &str = "the row tests JMS receiveNoWait";
 const NO_STATE_SENT: &str = "rhea writes no state on a transfer, so that nothing can be sent in a transaction";
@@ -262,6 +266,10 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     (Kind::QpidJms, "stomp-*", STOMP_CLIENTS),
     (Kind::GoAmqp, "stomp-*", STOMP_CLIENTS),
     (Kind::Fe2o3, "stomp-*", STOMP_CLIENTS),
+    (Kind::QpidJms, "pika-*", PIKA),
+    (Kind::Rhea, "pika-*", PIKA),
+    (Kind::GoAmqp, "pika-*", PIKA),
+    (Kind::Fe2o3, "pika-*", PIKA),
     (Kind::Fe2o3, "guide", "the guide for Rust uses packhorse-client"),
     (Kind::Rhea, "tls-scram", "rhea has no SCRAM"),
     (Kind::GoAmqp, "tls-scram", "go-amqp has no SCRAM"),

@@ -11,6 +11,6 @@ pub(crate) mod flow;
 pub(crate) mod guide;
 pub(crate) mod jms;
 pub(crate) mod outcomes;
+pub(crate) mod scripted;
 pub(crate) mod security;
-pub(crate) mod stomp;
 pub(crate) mod transactions;

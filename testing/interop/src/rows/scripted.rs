@@ -1,4 +1,5 @@
-//! STOMP with stomp.py and stompit, which share the installations, and so the columns, of Proton and rhea.
+//! STOMP with stomp.py and stompit, and AMQP 0-9-1 with pika. They share the installations, and so the columns, of Proton
+//! and rhea.
 
 use std::path::Path;
 
@@ -14,13 +15,17 @@ use crate::{
 /// Sends with receipts, kills the broker, receives, and then tries the other features. The steps are in the scripts.
 pub(crate) fn check(cell: &mut Cell<'_>, listener: &str, websocket: bool) -> Check {
     let ca = cell.broker.secure()?;
-    let name = if cell.kind == Kind::Proton { "stomp_checks.py" } else { "stomp_checks.js" };
+    let name = match cell.kind {
+        _ if listener.starts_with("amqp") => "pika_checks.py",
+        Kind::Proton => "stomp_checks.py",
+        _ => "stomp_checks.js",
+    };
     let script = Path::new(&cell.recipe.arguments[0]).with_file_name(name).display().to_string();
     let mut client = Client::start(&Recipe { arguments: vec![script], ..cell.recipe.clone() })?;
     let mut run = |cell: &Cell<'_>, step: &str| {
         client.call(&json!({
             "do": step, "port": cell.broker.listener(listener)?.port(), "websocket": websocket,
-            "ca": listener.ends_with("tls").then_some(&ca.cert), "user": USER, "password": PASSWORD,
+            "ca": matches!(listener, "stomp_tls" | "amqps").then_some(&ca.cert), "user": USER, "password": PASSWORD,
             "name": cell.queue, "count": MANY,
         }))
     };
