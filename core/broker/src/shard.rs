@@ -422,6 +422,7 @@ impl Recovery {
             lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
             owners.deliver_events(connections);
             connections.agent.on_mail(&mut owners.broker(), AgentMail::Start);
+            connections.agent.on_mail(&mut owners.broker(), AgentMail::Recovered);
             owners.peers.update_join(&mut owners.cx);
             owners.deliver_events(connections);
         }

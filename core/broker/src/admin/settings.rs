@@ -120,7 +120,9 @@ impl Executor<'_> {
         for (setting, text) in patch.iter() {
             if setting.kind == SettingKind::Queue && !text.is_empty() && current.get(setting.name) != Some(text) {
                 let name = self.topology.queue_name(text)?;
-                if self.topology.directory().by_name(name.as_str()).is_none() {
+                if self.topology.directory().by_name(name.as_str()).is_none()
+                    && name.as_str() != packhorse_model::REROUTING_QUEUE
+                {
                     check_new_name(&name)?;
                 }
                 resolved.set(setting.name, name.as_str()).map_err(invalid)?;

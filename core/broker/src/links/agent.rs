@@ -54,8 +54,8 @@ impl Agent {
             AgentMail::Start => {
                 self.scheduler.start(broker);
                 self.rerouter.start(broker);
-                self.declarations.start(broker);
             }
+            AgentMail::Recovered => self.declarations.on_recovered(broker),
             AgentMail::Declare(link, user, request) => self.declarations.on_request(broker, link, user, request),
             AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {

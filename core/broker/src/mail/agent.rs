@@ -17,6 +17,8 @@ pub(crate) const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
 pub(crate) enum AgentMail {
     /// A system queue may exist.
     Start,
+    /// The shard has read its store.
+    Recovered,
     Subscribed(LinkRef, QueueId, ConsumerId),
     Declare(LinkRef, Principal, Declaration),
     /// The catalog has a new [`super::DeclaredQueue`] of this name, or has lost it.

@@ -107,7 +107,7 @@ impl Connection {
                     Err(Stop::Failed(code, text)) => {
                         let method =
                             if let Frame::Method(method) = frame { method.id() } else { super::publisher::PUBLISH };
-                        self.fail_channel(broker, id, code, &text, method);
+                        self.raise(broker, id, code, &text, method);
                     }
                 },
                 Err(error) => {
@@ -196,7 +196,7 @@ impl Connection {
             }
             Event::Link(link, answer) if let Some(channel) = self.channels.get_mut(&(link.link as u16)) => {
                 if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer) {
-                    self.fail_channel(broker, link.link as u16, code, &text, NO_METHOD);
+                    self.raise(broker, link.link as u16, code, &text, NO_METHOD);
                 }
             }
             Event::Transaction(answer) => {
@@ -205,7 +205,7 @@ impl Connection {
                         self.channels.get_mut(&(asker.link.link as u16)).filter(|it| it.link == asker.link)
                     && let Err(Stop::Failed(code, text)) = channel.on_txn_response(shared, asker.tag, response)
                 {
-                    self.fail_channel(broker, asker.link.link as u16, code, &text, Method::TxCommit.id());
+                    self.raise(broker, asker.link.link as u16, code, &text, Method::TxCommit.id());
                 }
             }
             Event::ProducerOpened { producer, .. } => {
@@ -245,15 +245,9 @@ impl Connection {
         self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
     }
 
+    /// Closes the channel or the connection, as the code requires.
     #[cold]
-    fn fail_channel(
-        &mut self,
-        broker: &mut Broker<'_>,
-        id: u16,
-        (code, name): Code,
-        why: &str,
-        (class, method): (u16, u16),
-    ) {
+    fn raise(&mut self, broker: &mut Broker<'_>, id: u16, (code, name): Code, why: &str, (class, method): (u16, u16)) {
         let Some(channel) = self.channels.get_mut(&id).filter(|_| code / 100 == 4) else {
             return self.fail(broker, (code, name), why, (class, method));
         };
@@ -408,7 +402,7 @@ impl Connection {
             .iter()
             .find(|(_, it)| it.link.generation == number || it.links().any(|part| part.number == number))
         {
-            Some((&id, _)) => self.fail_channel(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
+            Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
             None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
         }
         self.receive(broker, &[]);

@@ -18,8 +18,11 @@ use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, is_system_queue};
 
+/// A node first connects to the others, because they may have messages of its exclusive queues.
+const START_DELAY_MS: u64 = 3_000;
+const START_TIMER: u64 = 1;
 const CENSUS_TIMEOUT_MS: u64 = 5_000;
-const PURGE_TIMEOUT_MS: u64 = 600_000;
+const CHANGE_TIMEOUT_MS: u64 = 600_000;
 
 struct Task {
     name: QueueName,
@@ -28,18 +31,27 @@ struct Task {
     client: Option<LinkRef>,
     user: Principal,
     census: Census,
+    call: Call,
     unanswered: usize,
+    is_refused: bool,
     /// A node is missing from the census.
     is_partial: bool,
 }
 
+packhorse_lane::wire_enum! {
+    /// What a task asks of every node.
+    #[derive(Copy)]
+    enum Call {
+        0 => Count,
+        1 => Purge,
+        /// Without force, it fails if a message or a consumer has arrived since the census.
+        2 => Delete { force: bool },
+    }
+}
+
 /// What a task does next.
 enum Step {
-    Count,
-    /// Without force, it fails if a message or a consumer has arrived since the census.
-    Delete {
-        force: bool,
-    },
+    Call(Call),
     AwaitCreation,
     Done,
 }
@@ -50,10 +62,9 @@ pub(super) struct Declarations {
     tasks: SortedMap<u64, Task>,
     /// The first task of each name is running.
     order: SortedSet<(QueueName, u64)>,
-    /// The purges that nodes have asked of this one.
-    purges: SortedMap<u64, Caller>,
+    /// The purges and deletions that nodes have asked of this one.
+    changes: SortedMap<u64, Caller>,
     last_id: u64,
-    has_started: bool,
 }
 
 fn editor<'a>(broker: &'a mut Broker<'_>) -> ExchangeEditor<'a> {
@@ -82,7 +93,9 @@ impl Task {
             client: None,
             user: Principal::System,
             census: Census::default(),
+            call: Call::Count,
             unanswered: 0,
+            is_refused: false,
             is_partial: false,
         }
     }
@@ -96,7 +109,7 @@ impl Task {
                 node == broker.env().id && closed.map_or(!is_current, |closed| is_current && closed == connection)
             };
             return Ok(if declared.and_then(|it| it.owner).is_some_and(is_over) {
-                Step::Delete { force: true }
+                Step::Call(Call::Delete { force: true })
             } else {
                 Step::Done
             });
@@ -123,7 +136,7 @@ impl Task {
             (QueueAction::Collect, _) if declared.is_none_or(|it| !it.auto_delete) => return Ok(Step::Done),
             _ => {}
         }
-        Ok(Step::Count)
+        Ok(Step::Call(if let QueueAction::Purge = self.action { Call::Purge } else { Call::Count }))
     }
 
     fn create(&self, broker: &mut Broker<'_>, id: u64, new: &DeclaredQueue, own: &PolicyPatch) -> Result<Step, Error> {
@@ -159,18 +172,21 @@ impl Task {
         let Census { depth, consumers, is_recent, .. } = self.census;
         let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue '{}' in vhost '/' {why}", self.name)));
         Ok(match self.action {
+            _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
+            // An unreachable node follows the catalog later, or restores the queue if it has messages.
+            _ if let Call::Delete { .. } = self.call => Step::Done,
             QueueAction::Inspect | QueueAction::Declare(..) | QueueAction::Consume => {
                 leases.renew(broker, &self.name, false);
                 Step::Done
             }
-            QueueAction::Delete { if_unused: false, if_empty: false } => Step::Delete { force: true },
-            _ if self.is_partial => return refuse("has a part that is unreachable, or in a prepared transaction"),
+            QueueAction::Delete { if_unused: false, if_empty: false } => Step::Call(Call::Delete { force: true }),
+            _ if self.is_partial => return refuse("may be in use on a node that is unreachable"),
             QueueAction::Delete { if_unused: true, .. } if consumers > 0 => return refuse("in use"),
             QueueAction::Delete { if_empty: true, .. } if depth > 0 => return refuse("not empty"),
-            QueueAction::Delete { if_empty, .. } => Step::Delete { force: !if_empty || consumers > 0 },
-            QueueAction::Collect if consumers == 0 => Step::Delete { force: true },
+            QueueAction::Delete { if_empty, .. } => Step::Call(Call::Delete { force: !if_empty || consumers > 0 }),
+            QueueAction::Collect if consumers == 0 => Step::Call(Call::Delete { force: true }),
             QueueAction::Expire if leases.review(broker, &self.name, consumers > 0) && !is_recent => {
-                Step::Delete { force: true }
+                Step::Call(Call::Delete { force: true })
             }
             _ => Step::Done,
         })
@@ -192,11 +208,20 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
 
 impl Declarations {
     pub(super) fn len(&self) -> usize {
-        self.tasks.len() + self.purges.len()
+        self.tasks.len() + self.changes.len()
     }
 
-    pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
-        if broker.cx.shard() == REGISTRY && !std::mem::replace(&mut self.has_started, true) {
+    pub(super) fn on_recovered(&mut self, broker: &mut Broker<'_>) {
+        if !broker.cx.has_catalog() {
+            self.start(broker);
+        } else if !broker.topology.exchanges().queues().is_empty() {
+            broker.cx.set_timer(Service::Declarations, START_TIMER, Some(broker.mono_ms() + START_DELAY_MS));
+        }
+    }
+
+    /// Resumes the leases after a restart, and deletes the exclusive queues of the previous run.
+    fn start(&mut self, broker: &mut Broker<'_>) {
+        if broker.cx.shard() == REGISTRY {
             for name in
                 Vec::from_iter(broker.topology.exchanges().queues().keys().flat_map(|name| QueueName::new(name)))
             {
@@ -209,6 +234,9 @@ impl Declarations {
     pub(super) fn on_request(&mut self, broker: &mut Broker<'_>, link: LinkRef, user: Principal, request: Declaration) {
         match request {
             Declaration::Queue(name, action) => {
+                if let QueueAction::Declare(..) = action {
+                    self.add(broker, Task::new(name.clone(), QueueAction::Release(None)));
+                }
                 self.add(broker, Task { client: Some(link), user, ..Task::new(name, action) })
             }
             Declaration::Release => {
@@ -263,20 +291,17 @@ impl Declarations {
             let name = task.name.clone();
             match step {
                 Ok(Step::AwaitCreation) => return,
-                Ok(Step::Count) => {
+                Ok(Step::Call(call)) => {
                     let nodes = Vec::from_iter(broker.cx.members.others.keys().copied().chain([broker.env().id]));
-                    let purges = matches!(task.action, QueueAction::Purge);
-                    let (timeout_ms, payload) =
-                        (if purges { PURGE_TIMEOUT_MS } else { CENSUS_TIMEOUT_MS }, (name, purges).encode());
-                    (task.unanswered, task.is_partial) =
-                        (nodes.len(), broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete);
+                    let (timeout_ms, payload) = (
+                        if call == Call::Count { CENSUS_TIMEOUT_MS } else { CHANGE_TIMEOUT_MS },
+                        (name, call).encode(),
+                    );
+                    (task.call, task.unanswered) = (call, nodes.len());
+                    task.is_partial = broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
                     return nodes
                         .into_iter()
                         .for_each(|node| broker.cx.call(node, Service::Declarations, id, timeout_ms, payload.clone()));
-                }
-                Ok(Step::Delete { force }) => {
-                    let command = Command::QueueDelete { name: Address::Queue(name).qualified(), force, by: None };
-                    return broker.cx.outbox.post(CommandStep::Run(command).of(id));
                 }
                 Ok(Step::Done) | Err(_) => {}
             }
@@ -308,20 +333,37 @@ impl Declarations {
     }
 
     pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
-        match (self.purges.remove(&id), reply) {
-            (Some(caller), Reply::Purged { messages }) => {
-                broker.cx.respond(caller, Census { messages, ..Census::default() }.encode())
-            }
-            (Some(caller), _) => broker.cx.respond(caller, Vec::new()),
-            (None, Reply::Refused(refusal)) if refusal.kind != RefusalKind::NotFound => {
-                self.advance(broker, id, Err(Error::new(ErrorKind::Invalid, refusal.detail)))
-            }
-            (None, _) => self.advance(broker, id, Ok(Step::Done)),
+        let response = match reply {
+            Reply::Purged { messages } => Census { messages, ..Census::default() }.encode(),
+            Reply::Refused(refusal) if refusal.kind != RefusalKind::NotFound => Vec::new(),
+            _ => Census::default().encode(),
+        };
+        if let Some(caller) = self.changes.remove(&id) {
+            broker.cx.respond(caller, response);
         }
+    }
+
+    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, name: QueueName, call: Call) {
+        let Some(queue) = find(broker, &name) else { return broker.cx.respond(caller, Census::default().encode()) };
+        let census = Census { is_recent: self.leases.is_recent(broker, &name), ..Census::default() };
+        let (id, name) = (self.draw_id(), Address::Queue(name).qualified());
+        let command = match call {
+            Call::Count => {
+                return broker
+                    .cx
+                    .outbox
+                    .send(broker.cx.outbox.owner(queue), AgentMail::Count(caller, queue, census).into());
+            }
+            Call::Purge => Command::QueuePurge { name, by: None },
+            Call::Delete { force } => Command::QueueDelete { name, force, by: None },
+        };
+        self.changes.insert(id, caller);
+        broker.cx.outbox.post(CommandStep::Run(command).of(id));
     }
 
     pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
         match event {
+            ServiceEvent::Timer(START_TIMER) => self.start(broker),
             ServiceEvent::Timer(_) => {
                 while let Some(name) = self.leases.pop_due(broker) {
                     if self.first_of(&name).is_none() {
@@ -329,26 +371,12 @@ impl Declarations {
                     }
                 }
             }
-            ServiceEvent::Request(caller, payload) => match <(QueueName, bool)>::get(&mut &*payload)
-                .map(|(name, purges)| (find(broker, &name), name, purges))
-            {
+            ServiceEvent::Request(caller, payload) => match Wire::get(&mut &*payload) {
+                Ok((name, call)) => self.on_call(broker, caller, name, call),
                 Err(_) => broker.cx.respond(caller, Vec::new()),
-                Ok((None, ..)) => broker.cx.respond(caller, Census::default().encode()),
-                Ok((Some(_), name, true)) => {
-                    let (id, command) =
-                        (self.draw_id(), Command::QueuePurge { name: Address::Queue(name).qualified(), by: None });
-                    self.purges.insert(id, caller);
-                    broker.cx.outbox.post(CommandStep::Run(command).of(id));
-                }
-                Ok((Some(queue), name, false)) => {
-                    let census = Census { is_recent: self.leases.is_recent(broker, &name), ..Census::default() };
-                    broker
-                        .cx
-                        .outbox
-                        .send(broker.cx.outbox.owner(queue), AgentMail::Count(caller, queue, census).into());
-                }
             },
             ServiceEvent::Response { token, result, .. } if let Some(task) = self.tasks.get_mut(&token) => {
+                task.is_refused |= result.as_ref().is_ok_and(|payload| payload.is_empty());
                 let part = result.ok().and_then(|payload| Census::get(&mut &*payload).ok());
                 task.is_partial |= part.is_none();
                 task.census.add(part.unwrap_or_default());

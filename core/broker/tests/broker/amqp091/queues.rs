@@ -9,7 +9,8 @@ use packhorse_broker::Lost;
 fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
     each(|world| {
         let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
-        c.expect(world, "queue a +exclusive", "");
+        c.expect(world, "queue a +exclusive; send - a x; get a", "x");
+        c.expect(world, "reject 1", "");
         other.expect(world, "queue b +exclusive; consume a", "405");
         world.stomp("").expect_refusal(world, "SUBSCRIBE id:0 destination:a", "exclusive");
         world.cut_pipe(c.pipe, Lost::Eof);

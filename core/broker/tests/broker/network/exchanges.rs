@@ -51,3 +51,26 @@ fn a_queue_expires_only_if_no_node_uses_it() {
         &[&[(A, "queue q x-expires=1500", "")], &used[..], &[(A, "", ""), (A, "", ""), (C, "count q", "404")]].concat(),
     );
 }
+
+#[test]
+fn a_deletion_reaches_the_messages_and_consumers_of_other_nodes() {
+    play(&[
+        (A, "queue q; send - q x y; qos 1; consume q", "x"),
+        (B, "delete q", ""),
+        (A, "count q", "cancelled 404"),
+        (C, "queue q; count q", "0/0"),
+    ]);
+}
+
+#[test]
+fn an_exclusive_queue_ends_everywhere_when_its_node_restarts() {
+    clusters(|mesh| {
+        for (node, commands) in [(A, "queue q +exclusive"), (B, "send - q x")] {
+            Rabbit::connect(&mut mesh[node]).write(&mut mesh[node], commands);
+            mesh.pass(1_000);
+        }
+        mesh.crash(A);
+        mesh.pass(30_000);
+        assert_eq!([A, B, C].map(|node| mesh[node].exists("q")), [false; 3]);
+    });
+}
