@@ -84,7 +84,7 @@ impl Caller {
     /// Fails if the caller was removed or got another role while its request was under way.
     pub(crate) fn check_unchanged(&self, access: &Access) -> Result<(), Error> {
         access.effective_account(self.principal())?;
-        if access.role(self.principal()) != self.0.role {
+        if self.0.accounts.is_some() && access.role(self.principal()) != self.0.role {
             return Err(ErrorKind::Denied.error("the caller's role changed during the request; try again"));
         }
         Ok(())
