@@ -84,7 +84,10 @@ impl Executor<'_> {
         // An address rule never deletes a declared queue.
         wanted.auto_delete = false;
         own.apply(&mut wanted);
-        if let Some(setting) = PolicySetting::ALL.iter().find(|setting| setting.get(&actual) != setting.get(&wanted)) {
+        if *actual != wanted
+            && let Some(setting) =
+                PolicySetting::ALL.iter().find(|setting| setting.get(&actual) != setting.get(&wanted))
+        {
             let [is, wanted] = [&*actual, &wanted].map(|policy| setting.get(policy).unwrap_or_else(|| "none".into()));
             let (name, field) = (&queue.name, setting.name);
             let detail = format!("queue \"{name}\" exists with other settings: {field} is {is}, requested {wanted}");
