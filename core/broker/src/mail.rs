@@ -158,7 +158,7 @@ pub(crate) enum QueuesMail {
     Create(QueueDefinition),
     /// Answered by [`OpenStep::TemporaryCreated`] or [`Answer::Ended`].
     CreateTemporary(NewTemporary),
-    DeleteTemporary(QueueName),
+    DeleteTemporary(QueueName, Option<LinkRef>),
     /// The queue has become, or has stopped being, another queue's dead-letter queue.
     DeadLetterRole {
         queue: QueueId,

@@ -82,6 +82,8 @@ pub(crate) struct QueueSet {
     watches: Watches,
     auto_delete: AutoDelete,
     reserved_ids: ReservedIds,
+    /// The open links that were refused a temporary destination. Another link may have one of that name.
+    refused_creators: packhorse_model::SortedSet<LinkRef>,
     memory: Memory,
     meters: Meters,
     retired: Retired,
@@ -372,7 +374,10 @@ impl QueueSet {
                 cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
                 cx.outbox.send(creator.shard, OpenStep::TemporaryCreated.of(creator));
             }
-            Err(error) => cx.outbox.answer(creator, Answer::Ended(error)),
+            Err(error) => {
+                self.refused_creators.insert(creator);
+                cx.outbox.answer(creator, Answer::Ended(error));
+            }
         }
     }
 
@@ -405,7 +410,8 @@ impl QueueSet {
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
-            QueuesMail::DeleteTemporary(name) => {
+            QueuesMail::DeleteTemporary(_, Some(creator)) if self.refused_creators.remove(&creator) => {}
+            QueuesMail::DeleteTemporary(name, _) => {
                 if let Some(id) = topology.temporary(&name) {
                     self.delete_temporary(cx, id, "the link that created the temporary destination has closed");
                 }
@@ -651,7 +657,7 @@ impl QueueSet {
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
-            ("subscribers", self.driver.subscribers.len() + self.topics.transient_len()),
+            ("subscribers", self.driver.subscribers.len() + self.topics.transient_len() + self.refused_creators.len()),
             ("bytes that wait for capacity", self.backpressure.waiting.bytes() as usize),
             ("staged parts", self.driver.staged.len()),
             (

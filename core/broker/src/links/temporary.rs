@@ -141,7 +141,7 @@ impl Broker<'_> {
             if !self.cx.members.others.is_empty() {
                 self.links.temporaries.deleted = Some((link.connection, name.clone()));
             }
-            self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name)));
+            self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name, Some(link))));
         }
     }
 

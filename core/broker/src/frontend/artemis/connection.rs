@@ -75,7 +75,9 @@ impl Connection {
             unread.advance(used);
             self.unread = if used > KEPT_BYTES { unread[..].into() } else { unread };
         }
-        if self.shared.session.peer.is_lost && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login)) {
+        if self.shared.session.peer.is_lost
+            && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login | Wait::Until(_)))
+        {
             self.shut(broker, CloseReason::Lost);
         }
     }
@@ -152,6 +154,13 @@ impl Connection {
         let reply = match result {
             Ok(reply) => reply,
             Err(Stop::Again) => return false,
+            // An earlier connection of the same client has restored the destination first, and is about to end.
+            Err(Stop::Failed(_, Error { kind: ErrorKind::Locked, .. }))
+                if matches!(packet, Packet::CreateQueue { temporary: true, responds: false, .. })
+                    && names.postpone(broker, shared) =>
+            {
+                return false;
+            }
             Err(Stop::Failed(code, error)) => channel.on_failure(broker, shared, names, packet, code, &error),
         };
         channel.respond(shared, packet, *size, reply);

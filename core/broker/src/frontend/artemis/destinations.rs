@@ -303,12 +303,11 @@ impl Destinations {
         check_address(&new.address)?;
         if new.is_restored
             && shared.opened.is_none()
-            && self.retries < MAX_RETRIES
             && !self.temporaries.contains_key(&new.address)
             && self.temporary(broker, shared, &new.address).is_some()
+            && self.postpone(broker, shared)
         {
-            self.retries += 1;
-            return shared.retry_after(Wait::Until(broker.env().mono_ms + RETRY_MS));
+            return Err(Stop::Again);
         }
         let is_own_address = new.name == new.address;
         let is_topic = look_up(broker, shared, &new.address).is_topic;
@@ -354,6 +353,16 @@ impl Destinations {
             self.open_temporary(broker, shared, replies, &new.address, true)?;
         }
         self.subscribe(broker, shared, replies, new)
+    }
+
+    /// Makes the running packet try again later. Returns false if the connection has waited long enough.
+    pub(super) fn postpone(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) -> bool {
+        let may_wait = self.retries < MAX_RETRIES;
+        if may_wait {
+            shared.drop_opened(broker);
+            (self.retries, shared.wait) = (self.retries + 1, Some(Wait::Until(broker.env().mono_ms + RETRY_MS)));
+        }
+        may_wait
     }
 
     fn open_temporary(

@@ -225,7 +225,7 @@ impl TemporaryService<'_, '_> {
 
 fn end_proxy(cx: &mut Context, name: &QueueName) {
     if cx.shard() == REGISTRY && home_of(name) != Some(cx.storage.broker_id()) {
-        cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(name.clone())));
+        cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(name.clone(), None)));
     }
 }
 
