@@ -122,18 +122,16 @@ impl Producer {
         routes.dedup_by_key(|route| route.queue);
         let copies = routes.len();
         if copies == 0 {
-            // The queue or the binding may be on its way here.
-            if broker.cx.network.cluster.is_some()
-                && (!broker.cx.members.is_complete || broker.cx.members.others.values().any(|it| it.is_synchronizing))
-            {
-                return Err(Error::new(
-                    ErrorKind::NotJoined,
-                    "this node is catching up with the definitions of its cluster",
-                ));
-            }
             // The agent keeps a dead letter that has no route.
             if self.link.connection != crate::mail::AGENT {
                 broker.cx.record_unrouted(to.exchange, "no queue matches at the exchange");
+            }
+            // A node that cannot be asked may know a queue or a binding for it.
+            if broker.cx.network.cluster.is_some()
+                && let error @ Error { kind: ErrorKind::NotJoined, .. } =
+                    broker.cx.not_found("there is no route for the message".into())
+            {
+                return Err(error);
             }
         }
         *next = Some(if copies == 1 {

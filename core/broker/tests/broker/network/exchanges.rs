@@ -74,3 +74,15 @@ fn an_exclusive_queue_ends_everywhere_when_its_node_restarts() {
         assert_eq!([A, B, C].map(|node| mesh[node].exists("q")), [false; 3]);
     });
 }
+
+#[test]
+fn a_node_that_is_cut_off_confirms_no_unroutable_message() {
+    clusters(|mesh| {
+        let mut c = Rabbit::connect(&mut mesh[A]);
+        c.expect(&mut mesh[A], "confirms; send amq.direct k x", "ack:1");
+        mesh.isolated = vec![A];
+        mesh.cut(A);
+        mesh.pass(1_000);
+        c.expect(&mut mesh[A], "send amq.direct k x", "nack:2");
+    });
+}
