@@ -18,7 +18,6 @@ use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
-use crate::limits::Capacity;
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::operator::MoveKind;
@@ -214,8 +213,17 @@ impl Relocations {
     }
 
     /// Returns whether the queue must drop an entry, and can.
-    pub(crate) fn may_drop(&self, capacity: &Capacity) -> bool {
-        capacity.overflows((self.pending.len() as u64, self.bytes)) && !self.is_target_full()
+    pub(crate) fn may_drop(&self, entries: &Entries) -> bool {
+        entries.overflows((self.pending.len() as u64, self.bytes))
+            && !self.is_target_full()
+            && !self.is_within_length(entries)
+    }
+
+    /// As in RabbitMQ, only ready messages count against the length of a queue that was declared over AMQP 0-9-1.
+    #[cold]
+    fn is_within_length(&self, entries: &Entries) -> bool {
+        entries.settings().dead_letter.as_ref().is_some_and(|name| name.as_str() == packhorse_model::REROUTING_QUEUE)
+            && !entries.overflows((entries.counts().live().0 - entries.counts().of(State::Available), self.bytes))
     }
 
     /// Returns an entry below `below` that waits for an offer.

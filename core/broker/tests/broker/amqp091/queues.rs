@@ -134,3 +134,13 @@ fn a_dead_letter_reaches_each_queue_once_across_crashes() {
         }
     });
 }
+
+#[test]
+fn unacknowledged_messages_do_not_push_others_out() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-max-length=2; send - q a b; qos 2; consume q", "a b");
+        c.expect(world, "send - q c d e", "");
+        c.expect(world, "ack 2 +multiple", "d e");
+    });
+}
