@@ -67,12 +67,8 @@ pub(crate) struct Bound {
     #[arg(long, value_name = "KEY")]
     routing_key: Option<String>,
     /// For a headers exchange: a header to match, or x-match=any; may be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = crate::import::assignment)]
     header: Vec<(String, String)>,
-}
-
-fn pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("must be NAME=VALUE")
 }
 
 impl Named {
