@@ -2,6 +2,8 @@
 
 /// A slot is idle when it has not been used between two sweeps.
 const SWEEP_INTERVAL_US: u64 = 500_000;
+/// A sweep comes early once this many idle slots have been used, which bounds the spare memory of a very wide load.
+const MAX_WOKEN: usize = 8_192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -15,6 +17,8 @@ enum State {
 pub(crate) struct IdleSlots {
     states: Vec<State>,
     active: Vec<usize>,
+    /// The length of `active` after the last sweep.
+    kept: usize,
     sweep_at_us: Option<u64>,
 }
 
@@ -27,6 +31,9 @@ impl IdleSlots {
         if std::mem::replace(&mut self.states[slot], State::Used) == State::Idle {
             self.active.push(slot);
             self.sweep_at_us.get_or_insert(now_us + SWEEP_INTERVAL_US);
+            if self.active.len() > self.kept + MAX_WOKEN {
+                self.sweep_at_us = Some(now_us);
+            }
         }
     }
 
@@ -48,6 +55,7 @@ impl IdleSlots {
             }
             was_used
         });
+        self.kept = self.active.len();
         self.sweep_at_us = (!self.active.is_empty()).then_some(now_us + SWEEP_INTERVAL_US);
     }
 }
@@ -68,5 +76,15 @@ mod tests {
             slots.sweep(now_us, |slot| reported.push((sweep, slot)));
         }
         assert_eq!(reported, [(2, 7), (4, 2)]);
+    }
+
+    #[test]
+    fn a_wide_load_leaves_few_slots_active() {
+        let mut slots = IdleSlots::default();
+        for slot in 0..10 * MAX_WOKEN {
+            slots.mark_used(slot, 0);
+            slots.sweep(0, drop);
+            assert!(slots.active.len() <= 2 * MAX_WOKEN + 1);
+        }
     }
 }

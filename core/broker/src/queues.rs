@@ -281,7 +281,10 @@ impl QueueSet {
     /// Restores recovered content to its queue.
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
-            Recovered::Entry(entry) => self.driver.apply_to(cx, entry.key.queue, Input::Recovered(entry)),
+            Recovered::Entry(entry) => {
+                self.memory.on_recovered_entry(&mut self.driver.slots, entry.key.queue);
+                self.driver.apply_to(cx, entry.key.queue, Input::Recovered(entry))
+            }
             Recovered::Page(page) => {
                 self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
             }

@@ -10,7 +10,7 @@ const MOVES_PER_PLACEHOLDER: usize = 64;
 const MAX_PLACEHOLDERS: usize = 8192;
 
 /// Up to this length a line grows in small steps, because there may be very many such lines.
-const SHORT: usize = 16;
+const SHORT: usize = 64;
 
 /// A segment id that never exists. It marks a removed entry, which stays in place until the line is compacted.
 const DEAD: u32 = u32::MAX - 1;
@@ -46,7 +46,7 @@ impl Line {
         let sequence = item.sequence;
         if self.items.back().is_none_or(|last| last.sequence < sequence) {
             if self.items.len() == self.items.capacity() && self.items.len() < SHORT {
-                self.items.reserve_exact(2);
+                self.items.reserve_exact(2 + self.items.len() / 8);
             }
             self.items.push_back(item);
             return;

@@ -54,7 +54,7 @@ impl Paging {
 
     /// The smallest page of a short queue, while such queues together hold too many entries.
     pub(crate) fn first_page_entries(self) -> usize {
-        (self.page_entries / 64).max(2)
+        (self.page_entries / 128).max(2)
     }
 
     pub(crate) fn cached_pages(self) -> usize {

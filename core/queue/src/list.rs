@@ -8,6 +8,7 @@
 //! `fresh` they are met by walking on.
 
 use crate::entry::State;
+use crate::footprint::Lazy;
 use crate::lanes::Returns;
 use crate::paging::Pages;
 use crate::slot::Slot;
@@ -78,9 +79,9 @@ pub(crate) struct List {
     /// Where `fresh` probably is.
     hint: Place,
     /// Ready entries below `fresh` that anyone may get.
-    returned: SortedSet<Sequence>,
+    returned: Lazy<SortedSet<Sequence>>,
     /// Ready entries below `fresh` that some consumer must not get.
-    restricted: SortedSet<Sequence>,
+    restricted: Lazy<SortedSet<Sequence>>,
     last: Option<Sequence>,
     pub(crate) returns: Returns,
     pub(crate) pages: Pages,
@@ -199,6 +200,8 @@ impl List {
 
     pub(crate) fn shrink_to_fit(&mut self) {
         self.spare = Vec::new();
+        self.returned.release_if(SortedSet::is_empty);
+        self.restricted.release_if(SortedSet::is_empty);
         self.chunks.shrink_to_fit();
         if self.chunks.len() <= SHORT_CHUNKS {
             for chunk in &mut self.chunks {

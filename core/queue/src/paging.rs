@@ -45,7 +45,7 @@ impl Window {
     /// The depth above which a queue begins to page. For fewer entries, a page takes more memory than it frees.
     #[inline]
     pub(crate) fn threshold(self) -> u64 {
-        self.entries.max(self.page_entries / 64)
+        self.entries.max(self.page_entries / 128)
     }
 
     /// The entries kept for each of the head, the tail and the next timers.

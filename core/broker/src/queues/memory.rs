@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::idle::IdleSlots;
 use crate::per_slot::PerSlot;
 use crate::storage::CacheClaim;
+use packhorse_model::QueueId;
 use packhorse_queue::Queue;
 use packhorse_store::Loaded;
 
@@ -27,6 +28,8 @@ pub(super) struct Memory {
     /// The sum over all footprints.
     index_bytes: u64,
     idle: IdleSlots,
+    /// The queue of the latest recovered entry.
+    recovering: Option<QueueId>,
 }
 
 impl Memory {
@@ -58,6 +61,15 @@ impl Memory {
 
     pub(super) fn claim_loaded(&mut self, cx: &mut Context, slot: usize, loaded: &Loaded) {
         cx.storage.claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
+    }
+
+    /// Shrinks each queue once its entries are recovered, because none becomes idle before all are.
+    pub(super) fn on_recovered_entry(&mut self, slots: &mut Slots, queue: QueueId) {
+        if let Some(slot) =
+            self.recovering.replace(queue).filter(|last| *last != queue).and_then(|last| slots.find(last))
+        {
+            slots[slot].shrink_to_fit();
+        }
     }
 
     /// Shrinks the queues that have become idle, and calls `on_idle` with the slot of each.

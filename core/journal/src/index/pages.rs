@@ -111,9 +111,11 @@ impl Pager {
     /// How many entries a queue must have in memory to be paged now.
     fn threshold(&self, queue: &QueueIndex) -> usize {
         match self.resident {
-            // Many short queues. Their pages double in size, so that a queue which becomes long has few small ones.
+            // Many short queues. Each page is a step larger than the last, which balances the memory of a queue's
+            // directory against that of its resident entries.
             resident if resident / 2 > self.rules.resident_entries => {
-                (self.rules.first_page_entries() << queue.pages.iter().take(3).count()).min(self.rules.min_entries())
+                let (step, most) = (self.rules.first_page_entries() / 2, self.rules.min_entries());
+                (step * (2 + queue.pages.iter().take(most / step).count())).min(most)
             }
             resident if resident > self.rules.resident_entries => self.rules.min_entries(),
             resident if resident > self.rules.resident_entries / 8 => self.rules.page_entries,

@@ -1,5 +1,6 @@
 //! Finds the next entry for a lane in queue order, without looking at the same ineligible entries again.
 
+use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
 use crate::list::{List, Place, Seen};
 use crate::slot::Slot;
@@ -23,7 +24,7 @@ fn tracking_limit(ready: u64) -> usize {
 pub(crate) struct Returns {
     /// No cursor has passed this sequence number.
     horizon: Sequence,
-    latest: VecDeque<Sequence>,
+    latest: Lazy<VecDeque<Sequence>>,
     total: u64,
 }
 
@@ -44,7 +45,8 @@ impl Returns {
     fn push(&mut self, sequence: Sequence, ready: u64) {
         self.latest.push_back(sequence);
         self.total += 1;
-        self.latest.drain(..self.latest.len().saturating_sub(tracking_limit(ready)));
+        let excess = self.latest.len().saturating_sub(tracking_limit(ready));
+        self.latest.drain(..excess);
     }
 }
 

@@ -37,7 +37,7 @@ impl Paging<'_> {
         is_in_use: &impl Fn(&Entries, &Slot) -> bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let resident = self.pager.resident(self.entries);
+        let (resident, kept) = (self.pager.resident(self.entries), self.kept(window));
         let pager = &mut **self.pager;
         pager.left = pager.left.min(resident);
         (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
@@ -45,7 +45,7 @@ impl Paging<'_> {
         let is_worthwhile = resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
         let mut sweep = match pager.sweep.take() {
             Some(sweep) if resident > 0 => sweep,
-            _ if resident > window.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
+            _ if resident > kept.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
             _ => {
                 self.pager.release_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
                 return false;
@@ -62,6 +62,12 @@ impl Paging<'_> {
         true
     }
 
+    /// Under the smallest windows there are very many queues, and one without consumers keeps neither head nor tail.
+    fn kept(&self, window: Window) -> Window {
+        let is_bare = window.entries < window.threshold() && self.consumers.len() == 0;
+        Window { entries: if is_bare { 0 } else { window.entries }, ..window }
+    }
+
     fn begin_sweep(&mut self, window: Window) -> Sweep {
         self.pager.left = self.pager.resident(self.entries);
         let has_shrunk = core::mem::replace(&mut self.pager.swept_for, window.entries) > window.entries;
@@ -71,7 +77,7 @@ impl Paging<'_> {
             if has_shrunk { pages.clear_recent() } else { pages.limit_recent(ranges) }
         }
         let (tail, horizon) =
-            (self.entries.next_sequence().saturating_sub(window.part()), self.timers.horizon(window.part()));
+            (self.entries.next_sequence().saturating_sub(self.kept(window).part()), self.timers.horizon(window.part()));
         Sweep { level: self.entries.level_bits().trailing_zeros() as u8, from: 0, head: 0, tail, horizon }
     }
 
@@ -83,8 +89,10 @@ impl Paging<'_> {
         is_in_use: &impl Fn(&Entries, &Slot) -> bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let (list, head) =
-            (self.entries.list(sweep.level), window.part().div_ceil(self.entries.level_bits().count_ones().into()));
+        let (list, head) = (
+            self.entries.list(sweep.level),
+            self.kept(window).part().div_ceil(self.entries.level_bits().count_ones().into()),
+        );
         let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
         for slot in list.from(start).take(SLICE).take_while(|slot| slot.sequence < sweep.tail) {
             sweep.from = slot.sequence + 1;

@@ -1,5 +1,6 @@
 //! The pages of one priority level. Their ranges are disjoint, but may include resident entries.
 
+use crate::footprint::Lazy;
 use crate::timers::Timer;
 use alloc::collections::VecDeque;
 use core::ops::RangeInclusive;
@@ -35,7 +36,7 @@ pub(crate) struct Pages {
     /// Where the first of them begins.
     barrier: Option<Sequence>,
     /// Ranges that were read, the latest first.
-    recent: VecDeque<RangeInclusive<Sequence>>,
+    recent: Lazy<VecDeque<RangeInclusive<Sequence>>>,
 }
 
 impl Pages {
@@ -104,11 +105,11 @@ impl Pages {
     }
 
     pub(super) fn limit_recent(&mut self, ranges: u64) {
-        self.recent.truncate(MIN_RECENT.max(ranges as usize));
+        self.recent.allocated().into_iter().for_each(|recent| recent.truncate(MIN_RECENT.max(ranges as usize)));
     }
 
     pub(super) fn clear_recent(&mut self) {
-        self.recent.clear();
+        self.recent = Lazy::NEW;
     }
 
     /// Returns the first recently read position at or above `from`.

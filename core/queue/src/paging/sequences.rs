@@ -1,5 +1,6 @@
 //! Sets of sequence numbers at one bit each.
 
+use crate::footprint::Lazy;
 use core::ops::Range;
 use packhorse_model::{Sequence, SortedMap};
 
@@ -39,44 +40,74 @@ impl Bitmap {
     }
 }
 
-/// Non-empty bitmaps by sequence number divided by [`SPAN`].
+/// A short range, which needs no heap memory, or else bitmaps.
 #[derive(Debug, Default)]
-pub(super) struct SequenceSet(SortedMap<u64, Bitmap>);
+pub(super) struct SequenceSet {
+    range: Range<Sequence>,
+    /// Non-empty bitmaps by sequence number divided by [`SPAN`].
+    bitmaps: Lazy<SortedMap<u64, Bitmap>>,
+}
 
 impl SequenceSet {
-    pub(super) const EMPTY: SequenceSet = SequenceSet(SortedMap::new());
+    pub(super) const EMPTY: SequenceSet = SequenceSet { range: 0..0, bitmaps: Lazy::NEW };
 
-    pub(super) fn insert(&mut self, Range { mut start, end }: Range<Sequence>) {
+    pub(super) fn insert(&mut self, new: Range<Sequence>) {
+        let old = if self.range.is_empty() { new.start..new.start } else { self.range.clone() };
+        if self.bitmaps.is_empty() && old.end == new.start && new.end - old.start <= SPAN {
+            self.range = old.start..new.end;
+        } else {
+            self.expand();
+            self.set_bits(new);
+        }
+    }
+
+    fn expand(&mut self) {
+        let range = core::mem::take(&mut self.range);
+        self.set_bits(range);
+    }
+
+    fn set_bits(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {
             let count = (end - start).min(64 - start % 64);
-            *self.0.entry(start / SPAN).or_default().word(start % SPAN) |= (u64::MAX >> (64 - count)) << (start % 64);
+            *self.bitmaps.entry(start / SPAN).or_default().word(start % SPAN) |=
+                (u64::MAX >> (64 - count)) << (start % 64);
             start += count;
         }
     }
 
     /// Returns whether the number was in the set.
     pub(super) fn remove(&mut self, sequence: Sequence) -> bool {
-        let Some(bitmap) = self.0.get_mut(&(sequence / SPAN)).filter(|bitmap| bitmap.contains(sequence % SPAN)) else {
+        if self.range.start == sequence && self.range.next().is_some() {
+            return true;
+        }
+        self.expand();
+        let Some(bitmap) = self.bitmaps.get_mut(&(sequence / SPAN)).filter(|bitmap| bitmap.contains(sequence % SPAN))
+        else {
             return false;
         };
         bitmap.remove(sequence % SPAN);
         if bitmap.is_empty() {
-            self.0.remove(&(sequence / SPAN));
+            self.bitmaps.remove(&(sequence / SPAN));
         }
         true
     }
 
     pub(super) fn contains(&self, sequence: Sequence) -> bool {
-        self.0.get(&(sequence / SPAN)).is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
+        self.range.contains(&sequence)
+            || self.bitmaps.get(&(sequence / SPAN)).is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
     }
 
     pub(super) fn first_from(&self, from: Sequence) -> Option<Sequence> {
-        let mut bitmaps = self.0.range(from / SPAN..);
+        if !self.range.is_empty() {
+            return (from < self.range.end).then(|| from.max(self.range.start));
+        }
+        let mut bitmaps = self.bitmaps.range(from / SPAN..);
         bitmaps.find_map(|(at, bitmap)| Some(at * SPAN + bitmap.first_from(from.saturating_sub(at * SPAN))?))
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.0.values().flat_map(|bitmap| bitmap.0).map(|word| u64::from(word.count_ones())).sum()
+        let bits = self.bitmaps.values().flat_map(|bitmap| bitmap.0).map(|word| u64::from(word.count_ones()));
+        self.range.end - self.range.start + bits.sum::<u64>()
     }
 }
 
@@ -87,8 +118,15 @@ mod tests {
 
     #[test]
     fn a_sequence_set_equals_a_plain_set() {
+        compare(&[0..1, 63..65, 128..192, 1_000..2_100, 4_095..4_096, 7..7]);
+        compare(&[0..30, 30..40]);
+        compare(&[37..500, 500..1_500]);
+        compare(&[9..12, 3..10]);
+    }
+
+    fn compare(ranges: &[Range<Sequence>]) {
         let (mut set, mut plain) = (SequenceSet::default(), BTreeSet::new());
-        for range in [0..1, 63..65, 128..192, 1_000..2_100, 4_095..4_096, 7..7] {
+        for range in ranges.iter().cloned() {
             set.insert(range.clone());
             plain.extend(range);
         }
@@ -97,6 +135,6 @@ mod tests {
             assert_eq!(set.first_from(sequence), plain.range(sequence..).next().copied());
             assert_eq!(set.remove(sequence), plain.remove(&sequence));
         }
-        assert!(set.0.is_empty());
+        assert!(set.bitmaps.is_empty());
     }
 }
