@@ -53,6 +53,8 @@ pub struct Policy {
     pub max_ttl_ms: u64,
     /// Priorities run from 0, which is then the default, to this number. With 0, they are those of JMS.
     pub max_priority: u32,
+    /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its limits.
+    pub limit_ready_only: bool,
 }
 
 impl Default for Policy {
@@ -76,6 +78,7 @@ impl Default for Policy {
             retroactive_messages: 0,
             max_ttl_ms: 0,
             max_priority: 0,
+            limit_ready_only: false,
         }
     }
 }

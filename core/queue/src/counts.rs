@@ -69,6 +69,8 @@ pub(crate) struct Counts {
     bytes: u64,
     /// Of the staged ones.
     staged_bytes: u64,
+    /// The part of `bytes` that consumers hold.
+    acquired_bytes: u64,
     enqueued: u64,
     recovered: u64,
     /// Entries that have left the depth, by [`Reason`].
@@ -88,6 +90,7 @@ impl Counts {
         states: [0; State::ALL.len()],
         bytes: 0,
         staged_bytes: 0,
+        acquired_bytes: 0,
         enqueued: 0,
         recovered: 0,
         gone: [0; REASONS],
@@ -105,6 +108,7 @@ impl Counts {
             states: _,
             bytes: _,
             staged_bytes: _,
+            acquired_bytes: _,
             enqueued,
             recovered,
             gone,
@@ -155,6 +159,12 @@ impl Counts {
     pub(crate) fn changed(&mut self, transition: &Transition, length: u64, deliveries: u32) {
         let from = transition.from as usize;
         self.states[from] = self.states[from].checked_sub(1).expect("an entry leaves a state that it was in");
+        if transition.from == State::Acquired {
+            self.acquired_bytes -= length;
+        }
+        if transition.to == State::Acquired {
+            self.acquired_bytes += length;
+        }
         if transition.from == State::Staged {
             self.staged_bytes -= length;
             if transition.to.in_depth() {
@@ -184,6 +194,16 @@ impl Counts {
     /// Entries that live, the staged ones too, and their bytes.
     pub(crate) fn live(&self) -> (u64, u64) {
         (self.states.iter().sum(), self.bytes + self.staged_bytes)
+    }
+
+    /// The bytes of the entries that are visible, and that no consumer holds.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.bytes - self.acquired_bytes
+    }
+
+    /// As [`Counts::live`], without the entries that consumers hold.
+    pub(crate) fn unacquired(&self) -> (u64, u64) {
+        (self.live().0 - self.of(State::Acquired), self.waiting_bytes() + self.staged_bytes)
     }
 
     /// Entries in depth.

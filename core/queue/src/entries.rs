@@ -318,7 +318,7 @@ impl Entries {
                 self.capacity.set_downstream((0, 0));
             }
         }
-        self.capacity.set_limits(self.policy.queue.limits, self.dead_letters, self.fans_out);
+        self.capacity.set_limits(&self.policy, self.dead_letters, self.fans_out);
     }
 
     /// A topic passes a message on with its times. A transient one may feed a lane, which carries no delay.

@@ -5,15 +5,16 @@
 //! dropped. Nothing here is asked for each message of a queue without limits.
 
 use crate::counts::PackedCounts;
+use crate::entry::State;
 use crate::latency::Latency;
-use packhorse_model::{OnFull, QueueLimits};
+use packhorse_model::{OnFull, Policy};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// [`QueueLimits::max_messages`].
+    /// [`packhorse_model::QueueLimits::max_messages`].
     Messages,
-    /// [`QueueLimits::max_bytes`].
+    /// [`packhorse_model::QueueLimits::max_bytes`].
     Bytes,
 }
 
@@ -47,11 +48,21 @@ struct Limits {
     messages: u64,
     bytes: u64,
     on_full: OnFull,
+    /// See [`packhorse_model::Policy::limit_ready_only`].
+    is_ready_only: bool,
+    /// The mean bytes that a message has besides its body. It is infinite until one is measured, so a restart drops nothing.
+    header_bytes: f32,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { messages: u64::MAX, bytes: u64::MAX, on_full: OnFull::Block }
+        Limits {
+            messages: u64::MAX,
+            bytes: u64::MAX,
+            on_full: OnFull::Block,
+            is_ready_only: false,
+            header_bytes: f32::INFINITY,
+        }
     }
 }
 
@@ -70,6 +81,11 @@ impl Limits {
         } else {
             None
         }
+    }
+
+    /// Deducts the headers from so many messages and bytes.
+    fn bodies(&self, (messages, bytes): (u64, u64)) -> (u64, u64) {
+        (messages, bytes.saturating_sub((messages as f64 * f64::from(self.header_bytes)) as u64))
     }
 
     fn remaining(&self, (messages, bytes): (u64, u64)) -> (Option<u64>, Option<u64>) {
@@ -103,6 +119,11 @@ impl Capacity {
 
     /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
+        if self.limits.is_ready_only {
+            return self
+                .limits
+                .exceeded_by(self.limits.bodies(self.counts.unacquired()), self.limits.bodies((1, length)).1);
+        }
         self.limits.exceeded_by(self.occupancy(), length)
     }
 
@@ -152,6 +173,18 @@ impl Capacity {
     /// Returns the limit for which a message of `length` bytes must be rejected, if any.
     pub fn refuses(&self, length: u64) -> Option<Limit> {
         if self.limits.on_full == OnFull::Reject { self.full_for(length) } else { None }
+    }
+
+    /// Returns whether the queue needs [`Capacity::measure_header`] for each arriving message.
+    #[inline]
+    pub fn limits_bodies(&self) -> bool {
+        self.limits.is_ready_only && self.limits.bytes != u64::MAX
+    }
+
+    /// Takes in how many bytes a message has besides its body.
+    pub fn measure_header(&mut self, bytes: u64) {
+        let (mean, bytes, count) = (&mut self.limits.header_bytes, bytes as f32, self.counts.live().0 + 1);
+        *mean = if mean.is_finite() { *mean + (bytes - *mean) / count as f32 } else { bytes };
     }
 
     /// Whether an entry of this length may come from another queue.
@@ -208,7 +241,8 @@ impl Capacity {
 
     /// Derives the limits in force from the configured ones and from the queue's roles.
     #[cold]
-    pub(crate) fn set_limits(&mut self, mut configured: QueueLimits, dead_letters: bool, fans_out: bool) {
+    pub(crate) fn set_limits(&mut self, policy: &Policy, dead_letters: bool, fans_out: bool) {
+        let mut configured = policy.queue.limits;
         let drops = configured.on_full == OnFull::DropOldest;
         if fans_out && drops {
             (configured.max_messages, configured.max_bytes) = (None, None);
@@ -218,6 +252,8 @@ impl Capacity {
             bytes: configured.max_bytes.unwrap_or(u64::MAX),
             // There is nowhere further to drop to.
             on_full: if dead_letters && drops { OnFull::Block } else { configured.on_full },
+            is_ready_only: policy.limit_ready_only && configured.on_full != OnFull::Block && !dead_letters && !fans_out,
+            ..self.limits
         };
     }
 
@@ -228,8 +264,14 @@ impl Capacity {
 
     /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving.
     pub(crate) fn overflows(&self, leaving: (u64, u64)) -> bool {
-        let (messages, bytes) = self.counts.live();
-        self.drops() && (messages - leaving.0 > self.limits.messages || bytes - leaving.1 > self.limits.bytes)
+        let (messages, bytes) = if self.limits.is_ready_only {
+            self.limits
+                .bodies((self.counts.of(State::Available), self.counts.waiting_bytes().saturating_sub(leaving.1)))
+        } else {
+            let (messages, bytes) = self.counts.live();
+            (messages - leaving.0, bytes - leaving.1)
+        };
+        self.drops() && (messages > self.limits.messages || bytes > self.limits.bytes)
     }
 
     /// Returns whether a message of `length` bytes would not fit beside so many messages and bytes.

@@ -214,16 +214,7 @@ impl Relocations {
 
     /// Returns whether the queue must drop an entry, and can.
     pub(crate) fn may_drop(&self, entries: &Entries) -> bool {
-        entries.overflows((self.pending.len() as u64, self.bytes))
-            && !self.is_target_full()
-            && !self.is_within_length(entries)
-    }
-
-    /// As in RabbitMQ, only ready messages count against the length of a queue that was declared over AMQP 0-9-1.
-    #[cold]
-    fn is_within_length(&self, entries: &Entries) -> bool {
-        entries.settings().dead_letter.as_ref().is_some_and(|name| name.as_str() == packhorse_model::REROUTING_QUEUE)
-            && !entries.overflows((entries.counts().live().0 - entries.counts().of(State::Available), self.bytes))
+        entries.overflows((self.pending.len() as u64, self.bytes)) && !self.is_target_full()
     }
 
     /// Returns an entry below `below` that waits for an offer.

@@ -8,6 +8,7 @@ use super::limits::{Rejection, check_limits};
 use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
+use crate::content::stomp::{Delivery, Outgoing};
 use crate::context::Context;
 use crate::mail::{AdvisoryKind, Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
@@ -42,6 +43,9 @@ impl Publisher<'_> {
     pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         if !self.is_new(cx, slot, &message) {
             return;
+        }
+        if self.driver.slots[slot].limits_bodies() {
+            self.driver.slots[slot].measure_header(header_bytes(&message));
         }
         if message.pacing != Pacing::Credit {
             return self.admit_without_credit(cx, slot, message);
@@ -155,6 +159,13 @@ impl Publisher<'_> {
             }
         }
     }
+}
+
+/// The headers of a large message are too small to matter.
+#[cold]
+fn header_bytes(message: &Message<'_>) -> u64 {
+    let (delivery, content) = (Delivery { head: &message.head, deliveries: 0, overlay: None }, message.payload.bytes());
+    content.map_or(0, |content| content.len().saturating_sub(Outgoing::whole(delivery, content).body.len()) as u64)
 }
 
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.

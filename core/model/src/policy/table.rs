@@ -123,6 +123,8 @@ impl PolicySetting {
             "Longest time to live of any message; 0 for no limit";
         "max_priority", SmallCount, max_priority, parse, show,
             "Highest priority, and messages without one have the lowest; 0 for the JMS scale";
+        "limit_ready_only", Flag, limit_ready_only, parse, show,
+            "Drop or reject by the ready messages and their bodies alone, as RabbitMQ does";
     };
 
     /// Returns the setting with this name.

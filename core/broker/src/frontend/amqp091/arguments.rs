@@ -81,7 +81,7 @@ pub(super) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
     };
     CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
     if table.iter().any(|(name, _)| name.starts_with("x-max-length")) {
-        set("full", &"drop-oldest")?;
+        set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
     }
     for argument in significant(&owner, table) {
         let (max_ms, value) = (MAX_DURATION_MS.cast_signed(), argument.value);

@@ -144,3 +144,17 @@ fn unacknowledged_messages_do_not_push_others_out() {
         c.expect(world, "ack 2 +multiple", "d e");
     });
 }
+
+#[test]
+fn limits_count_only_the_bodies_of_ready_messages() {
+    for (overflow, kept) in [("drop-head", "ddd eee"), ("reject-publish", "ccc ddd")] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, &format!("queue q x-max-length-bytes=6 x-overflow={overflow}; send - q aaa bbb h=1"), "");
+            c.expect(world, "qos 2; consume q", "aaa bbb");
+            c.expect(world, "send - q ccc ddd eee h=1; cancel q; ack 2 +multiple; count q", "2/0");
+            world.restart();
+            Rabbit::connect(world).drain(world, "q", kept);
+        });
+    }
+}
