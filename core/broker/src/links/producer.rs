@@ -205,7 +205,8 @@ impl Broker<'_> {
 
     /// Sets the destination of a relay's next message.
     fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
-        let addressee = self.addresses().find_addressee(&from.user, to, bare_is_topic)?;
+        let relay = from.relay.as_mut().expect("the producer is a relay");
+        let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
         from.route.default_durable = match &addressee {
             Addressee::One(Recipient::Found(route)) => route.default_durable,
             Addressee::One(Recipient::Missing(Address::Queue(name) | Address::Topic(name))) => {
@@ -213,7 +214,7 @@ impl Broker<'_> {
             }
             _ => true,
         };
-        from.relay.as_mut().expect("the producer is a relay").next = Some(addressee);
+        relay.next = Some(addressee);
         Ok(())
     }
 
@@ -243,7 +244,7 @@ impl Broker<'_> {
             return Published::Refused(error);
         }
         if let Addressee::One(Recipient::Found(route)) = to
-            && self.topology.forwarding().is_empty()
+            && !self.topology.is_forwarded(route.queue)
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
         {

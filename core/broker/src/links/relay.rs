@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{LinkRef, Principal, Request};
 use crate::topology::{Route, ServiceName, check_not_service};
 use packhorse_access::Right;
-use packhorse_model::{Address, QueueId, SortedSet};
+use packhorse_model::{Address, QueueId, QueueName, SortedSet};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -49,11 +49,49 @@ pub(super) struct Relay {
     pub(super) next: Option<Addressee>,
     /// The addressee of all messages, if the link has an address that is no queue or topic.
     pub(super) fixed: Option<Addressee>,
+    latest: LatestAddress,
     /// Memory for routing through exchanges.
     pub(super) search: crate::topology::Search,
     pub(super) routes: Vec<Route>,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
+}
+
+/// The address of the previous message, which most messages repeat.
+#[derive(Debug, Default)]
+struct LatestAddress {
+    text: String,
+    bare_is_topic: bool,
+    queue: Option<(QueueId, QueueName)>,
+}
+
+impl Relay {
+    /// As [`Addresses::find_addressee`]. A repeated address is authorized again, but not parsed.
+    #[inline]
+    pub(super) fn look_up(
+        &mut self,
+        addresses: &Addresses<'_>,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Addressee, Error> {
+        let latest = &mut self.latest;
+        if let Some((queue, name)) = &latest.queue
+            && (latest.text.as_str(), latest.bare_is_topic) == (to, bare_is_topic)
+            && let Some(route) = addresses.topology.route(*queue)
+        {
+            return addresses.authorize(user, Right::Send, name).map(|()| Addressee::One(Recipient::Found(route)));
+        }
+        let found = addresses.find_addressee(user, to, bare_is_topic)?;
+        if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
+            let name = addresses.topology.directory().by_id(queue).map(|it| it.name.clone());
+            // The name of a temporary destination can come to mean another node's.
+            (latest.queue, latest.bare_is_topic) =
+                (Some(queue).zip(name.filter(|it| !it.is_temporary())), bare_is_topic);
+            to.clone_into(&mut latest.text);
+        }
+        Ok(found)
+    }
 }
 
 impl Addresses<'_> {

@@ -35,6 +35,12 @@ impl Topology {
         &self.forwarding
     }
 
+    /// Returns whether a forwarding rule applies to a queue or topic.
+    #[inline]
+    pub(crate) fn is_forwarded(&self, id: QueueId) -> bool {
+        !self.forwarding.is_empty() && self.address_of(id).is_some_and(|it| self.forwarding.of(&it).next().is_some())
+    }
+
     #[inline]
     pub(crate) fn exchanges(&self) -> &super::exchanges::Exchanges {
         &self.exchanges

@@ -189,7 +189,7 @@ impl Producer {
 
     pub(super) fn may_fan_out(&self, broker: &Broker<'_>, routes: &[Route], message: &Publish<'_>) -> bool {
         routes.iter().all(|route| broker.topology.route(route.queue).is_none())
-            || broker.topology.forwarding().is_empty()
+            || !routes.iter().any(|route| broker.topology.is_forwarded(route.queue))
                 && broker.may_publish_now(self, message)
                 && message.payload.length() * routes.len() as u64 <= MAX_FAN_OUT_BYTES
     }
