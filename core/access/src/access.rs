@@ -1,6 +1,7 @@
 //! A snapshot of the users that decides what a principal may do.
 
 use crate::{Error, ErrorKind, Policy, Principal, Provider, Right, Rights, Role, User, Users, shell_word};
+use packhorse_model::{host_of, split_host};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -135,10 +136,25 @@ impl Access {
                 "an administrator can add it to a [[group]]".into()
             }
             // A narrower grant would take the default permissions away.
-            Some(user) if user.has_default_permissions() => format!("{grant} '#' {},{right}", user.rights(address)),
+            Some(user) if user.has_default_permissions() && split_host(address).0.is_empty() => {
+                format!("{grant} '#' {},{right}", user.rights(address))
+            }
             Some(_) => format!("{grant} {} {right}", shell_word(address)),
         };
         Err(ErrorKind::Denied.error(format!("user {name:?} lacks the {right} permission on {address:?}; {advice}")))
+    }
+
+    /// Checks that the principal has any right in the virtual host with this prefix.
+    pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
+        let mut granted =
+            self.effective_account(principal)?.into_iter().flat_map(|user| user.permissions.iter().flatten());
+        if !self.rights(principal, prefix).is_empty() || granted.any(|(it, _)| split_host(it.as_str()).0 == prefix) {
+            return Ok(());
+        }
+        let (name, host, pattern) = (principal.name(), host_of(prefix), shell_word(&format!("{prefix}#")));
+        let grant = format!("packhorse permission grant {} {pattern} all", shell_word(name));
+        Err(ErrorKind::Denied
+            .error(format!("access to vhost '{host}' refused for user '{name}'; an administrator can run: {grant}")))
     }
 
     /// Checks the sender that a message names: a user may name only itself, and a guest may name no user.

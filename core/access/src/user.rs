@@ -1,12 +1,12 @@
 //! One user: credentials, permissions and limits.
 
 use crate::{Error, ErrorKind, Right, Rights, Role};
-use packhorse_model::{NAME_LIMIT_BYTES, Pattern};
+use packhorse_model::{NAME_LIMIT_BYTES, Pattern, split_host};
 use packhorse_sasl::scram::{self, Key, Verifier};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a user with the default permissions may do on every address.
+/// What a user with the default permissions may do on every address of the virtual host `/`.
 const DEFAULT_RIGHTS: &[Right] = &[Right::Send, Right::Receive, Right::Browse, Right::Create];
 /// Users can create their own tokens, so the number needs a limit.
 const MAX_TOKENS: usize = 100;
@@ -86,7 +86,8 @@ impl User {
     /// Returns the user's rights on an address.
     pub fn rights(&self, address: &str) -> Rights {
         // Whoever can write to such a queue can send anywhere.
-        if self.role == Role::User && packhorse_model::is_system_queue(address) {
+        let is_reserved = self.role == Role::User && packhorse_model::is_system_queue(address);
+        if is_reserved || self.has_default_permissions() && !split_host(address).0.is_empty() {
             return Rights::default();
         }
         let (everywhere, permissions) = self.sources();

@@ -1,6 +1,8 @@
 //! Address patterns: `.` separates segments, `*` matches one segment and `#` any number of them.
+//! No wildcard reaches into another [virtual host](split_host).
 
 use crate::address::{Address, AddressError, QueueName};
+use crate::split_host;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -80,7 +82,7 @@ impl Pattern {
         &self.0
     }
 
-    /// Returns `#`, which matches every name.
+    /// Returns `#`, which matches every name of the virtual host `/`.
     pub fn any() -> Pattern {
         Pattern::new("#").expect("# is a pattern")
     }
@@ -102,6 +104,9 @@ impl Pattern {
     }
 
     fn matches_where(&self, name: &str, is_single: impl Fn(&str) -> bool) -> bool {
+        if split_host(self.as_str()).0 != split_host(name).0 {
+            return false;
+        }
         let (mut pattern, mut name) = (self.as_str().split('.'), name.split('.'));
         // Only the latest `#` is ever retried: it can absorb whatever an earlier one could.
         let mut retry = None;

@@ -171,9 +171,10 @@ impl AddressRule {
         AddressRule { pattern, settings }
     }
 
-    /// Returns the rules that match `name`, each overriding those before it.
+    /// Returns the rules that match `name`, each overriding those before it. One for `#` applies to all virtual hosts.
     pub fn matching<'r>(rules: &'r [AddressRule], name: &str) -> Vec<&'r AddressRule> {
-        let mut matching: Vec<_> = rules.iter().filter(|rule| rule.pattern.matches(name)).collect();
+        let mut matching: Vec<_> =
+            rules.iter().filter(|rule| rule.pattern.as_str() == "#" || rule.pattern.matches(name)).collect();
         matching.sort_by_key(|rule| rule.specificity());
         matching
     }
