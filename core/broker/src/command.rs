@@ -26,7 +26,10 @@ pub use network::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
     Traffic,
 };
-pub use routing::{BindingDefinition, ExchangeDefinition, ForwardingRule, RoutingCommand, RoutingReply};
+pub use routing::{
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, RoutingCommand,
+    RoutingReply, VirtualHost,
+};
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};

@@ -272,7 +272,7 @@ impl Reconciler<'_> {
         } else if is_late && has_newer.is_none() {
             return self.check(id, Kind::Subscription, definition, UseCheck::ArrivedSince(at_ms));
         } else if has_newer == Some(true)
-            && let Ok(name) = QueueName::new(self.topology.dead_letter_target(self.cx, id, Reason::Rejected))
+            && let Ok(name) = QueueName::new(&self.topology.dead_letter_target(self.cx, id, Reason::Rejected))
         {
             let address = Address::Queue(name);
             let to = self.topology.id_of(&address);

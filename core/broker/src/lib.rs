@@ -37,7 +37,10 @@ pub use command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport, Refusal,
     RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
 };
-pub use command::{BindingDefinition, ExchangeDefinition, ForwardingRule, RoutingCommand, RoutingReply};
+pub use command::{
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, RoutingCommand,
+    RoutingReply, VirtualHost,
+};
 pub use command::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
 };

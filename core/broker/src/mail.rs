@@ -27,7 +27,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use declarations::{
     Census, ConsumerRole, Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, ExchangeKind,
-    QueueAction,
+    HostLimits, QueueAction, Requester,
 };
 pub(crate) use definitions::{DefinitionsMail, UseCheck};
 pub(crate) use link::{

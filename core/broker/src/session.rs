@@ -54,6 +54,8 @@ pub(crate) struct Peer {
     pub(crate) user: Principal,
     /// The name under which operators and transactions know the client. The front end sets it.
     pub(crate) client_id: Arc<str>,
+    /// What the names in its virtual host begin with.
+    pub(crate) host_prefix: Box<str>,
     pub(crate) is_authenticated: bool,
     /// The socket is gone. Commands that had arrived may still run.
     pub(crate) is_lost: bool,
@@ -196,6 +198,7 @@ impl Session {
                 address,
                 user: Principal::Guest(None),
                 client_id: Arc::default(),
+                host_prefix: Box::default(),
                 is_authenticated: false,
                 is_lost: false,
                 pause: None,

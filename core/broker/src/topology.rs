@@ -3,6 +3,7 @@
 //! The registry shard writes the record of a new queue, and the queue's own shard writes changes and deletion. Other
 //! shards learn of a new queue once it is durable, and after the queue's shard, so no request reaches a queue too early.
 
+pub(crate) mod arguments;
 mod creators;
 mod directory;
 mod exchange_changes;
@@ -14,8 +15,9 @@ mod records;
 mod routing;
 mod subscriptions;
 mod transient;
+mod virtual_hosts;
 
-pub(crate) use exchange_changes::{ExchangeEditor, check_equivalent, missing};
+pub(crate) use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub(crate) use exchanges::{Search, exchange_address};
 pub(crate) use forwarding::Rule;
 pub(crate) use names::{ServiceName, check_new_name, check_not_service};
@@ -37,6 +39,7 @@ use directory::Directory;
 use packhorse_lane::wire::Advert;
 use packhorse_model::{
     Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence, SortedMap, SortedSet,
+    split_host,
 };
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
@@ -67,6 +70,7 @@ pub(crate) struct Topology {
     policies: Policies,
     forwarding: forwarding::Rules,
     exchanges: exchanges::Exchanges,
+    hosts: virtual_hosts::VirtualHosts,
     subscriptions: Subscriptions,
     max_queues: u32,
     /// Registry only: the id of the next queue.
@@ -95,6 +99,7 @@ impl Topology {
             max_queues: Options::default().max_queues,
             creators: Creators::default(),
             forwarding: Default::default(),
+            hosts: Default::default(),
             exchanges: exchanges::Exchanges::new(seed),
             policies: Policies::new(&Options::default()),
             subscriptions: Subscriptions::default(),
@@ -251,6 +256,7 @@ impl Topology {
             cx.access.check_queue_limit(user, self.creators.count(user))?;
         }
         if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
+            self.hosts.check_creation(cx, kind, name, || self.count_in_host(split_host(name.as_str()).0))?;
             if let Some(limit) = self.describe_limit() {
                 return Err(Error::new(ErrorKind::Limit, format!("cannot create {kind} \"{name}\": {limit}")));
             }
@@ -259,6 +265,12 @@ impl Topology {
             }
         }
         Ok(())
+    }
+
+    /// Registry only: counts the queues of the virtual host with this prefix, and those that are being created there.
+    pub(crate) fn count_in_host(&self, prefix: &str) -> usize {
+        let creating = self.creating.keys().filter(|it| split_host(it.name().as_str()).0 == prefix);
+        self.directory.count_in_host(prefix) + creating.count()
     }
 
     fn draw_id(&mut self, kind: QueueKind) -> QueueId {

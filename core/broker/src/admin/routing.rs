@@ -1,152 +1,177 @@
-//! Commands about forwarding rules and exchanges, on the registry.
+//! Commands about forwarding rules, virtual hosts and exchanges, on the registry.
+
+mod shapes;
 
 use super::{Executor, Step, conflict, invalid, missing};
-use crate::command::{BindingDefinition, ExchangeDefinition, Refusal, Reply, RoutingCommand, RoutingReply, TopicReply};
+use crate::command::{
+    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, Reply, RoutingCommand, RoutingReply, TopicReply,
+    VirtualHost,
+};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{CommandStep, Exchange, ExchangeBinding, ExchangeChange, ExchangeKind, Kind, Principal};
-use crate::topology::{ExchangeEditor, Rule};
+use crate::mail::{AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction};
+use crate::topology::{ExchangeEditor, Rule, Search, Topology};
 use packhorse_access::Role;
-use packhorse_amqp091::{Table, Value};
+use packhorse_amqp091::Table;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by};
+use std::sync::Arc;
+
+const MAX_HOSTS: usize = 10_000;
 
 fn wrap(reply: RoutingReply) -> Reply {
     Reply::Topics(TopicReply::Routing(reply))
 }
 
+fn bad(why: String) -> Refusal {
+    invalid("invalid-exchange", why)
+}
+
+fn find(topology: &Topology, name: &str) -> Result<ExchangeDefinition, Refusal> {
+    let found = topology.exchanges().all().get(name).map(|it| ExchangeDefinition::of(name, it));
+    found.ok_or_else(|| missing("exchange-not-found", format!("there is no exchange {name:?}")))
+}
+
 impl Executor<'_> {
     pub(super) fn run_routing_command(&mut self, id: u64, user: &Principal, command: RoutingCommand) -> Step {
-        if self.cx.access.role(user) != Some(Role::Admin) {
-            return Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin").into());
+        let parse = |name: &str| QueueName::new(name).map_err(Error::from);
+        let (name, action) = match command {
+            RoutingCommand::QueueDeclare(name, declaration) => {
+                let (queue, settings) =
+                    declaration.stored(&parse(&name)?).map_err(|why| invalid("invalid-argument", why))?;
+                (name, QueueAction::Declare(queue, settings))
+            }
+            RoutingCommand::QueuePurge(name) => (name, QueueAction::Purge),
+            RoutingCommand::QueueDelete { name, if_unused, if_empty } => {
+                (name, QueueAction::Delete { if_unused, if_empty })
+            }
+            _ if self.cx.access.role(user) != Some(Role::Admin) => {
+                return Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin").into());
+            }
+            _ if let Some(reply) = query(self.topology, &command)? => return Ok(Some(wrap(reply))),
+            _ => {
+                let reply = change(ExchangeEditor { cx: self.cx, topology: self.topology }, user, command)?;
+                return self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id));
+            }
+        };
+        self.cx.outbox.post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
+        Ok(None)
+    }
+}
+
+/// Returns `None` for a change.
+fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<RoutingReply>, Refusal> {
+    let exchanges = topology.exchanges();
+    Ok(Some(match command {
+        RoutingCommand::RuleList => RoutingReply::Rules(topology.forwarding().definitions().collect()),
+        RoutingCommand::ExchangeList(after, limit) => {
+            let page = exchanges.all().range(Arc::<str>::from(format!("{after}\0"))..).take(*limit);
+            RoutingReply::Exchanges(page.map(|(name, it)| ExchangeDefinition::of(name, it)).collect())
         }
-        let (rules, exchanges) = (self.topology.forwarding(), self.topology.exchanges());
-        let find = |name: &str| {
-            exchanges
-                .all()
-                .get(name)
-                .map(|it| describe_exchange(name, it))
-                .ok_or_else(|| missing("exchange-not-found", format!("there is no exchange {name:?}")))
-        };
-        let reply = match command {
-            RoutingCommand::RuleList => return Ok(Some(wrap(RoutingReply::Rules(rules.definitions().collect())))),
-            RoutingCommand::RulePut(definition) => {
-                let (name, rule) =
-                    (&definition.name, Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?);
-                rules.check(name, &rule).map_err(|why| conflict("rule-conflict", why))?;
-                let reply = RoutingReply::Rule(rule.definition(name), rules.get(name).is_none());
-                self.topology.define_route(self.cx, Kind::Forward, name, Some(rule.encode()));
-                self.cx.outbox.info(format!("forwarding rule {name:?} defined"));
-                reply
-            }
-            RoutingCommand::RuleDelete(name) => {
-                let absent = || missing("rule-not-found", format!("there is no forwarding rule {name:?}"));
-                let reply = RoutingReply::Rule(rules.get(&name).ok_or_else(absent)?.definition(&name), false);
-                self.topology.define_route(self.cx, Kind::Forward, &name, None);
-                self.cx.outbox.info(format!("forwarding rule {name:?} deleted"));
-                reply
-            }
-            RoutingCommand::ExchangeList(after, limit) => {
-                let page = exchanges
-                    .all()
-                    .range(std::sync::Arc::<str>::from(after + "\0")..)
-                    .take(limit)
-                    .map(|(name, it)| describe_exchange(name, it));
-                return Ok(Some(wrap(RoutingReply::Exchanges(page.collect()))));
-            }
-            RoutingCommand::BindingList(name, part) => {
-                let page = exchanges
-                    .bindings_from(&find(&name)?.name)
-                    .take(part.end)
-                    .skip(part.start)
-                    .map(|it| describe_binding(it));
-                return Ok(Some(wrap(RoutingReply::Bindings(page.collect()))));
-            }
-            RoutingCommand::ExchangePut(definition) => {
-                let ExchangeDefinition { name, kind, delayed: delays, auto_delete, internal, alternate } = definition;
-                let unknown = || {
-                    invalid("invalid-exchange", format!("type must be direct, fanout, topic or headers, got {kind:?}"))
-                };
-                let (kind, old) =
-                    (ExchangeKind::by_name(&kind.to_lowercase()).ok_or_else(unknown)?, exchanges.all().get(&*name));
-                let exchange = Exchange {
-                    kind,
-                    delays,
-                    durable: old.is_none_or(|it| it.durable),
-                    auto_delete,
-                    internal,
-                    alternate,
-                    creator: None,
-                };
-                let reply = RoutingReply::Exchange(describe_exchange(&name, &exchange), old.is_none());
-                self.change_exchange(user, ExchangeChange::Declare(name, exchange)).and(Ok(reply))?
-            }
-            RoutingCommand::ExchangeDelete(name) => {
-                let reply = RoutingReply::Exchange(find(&name)?, false);
-                self.change_exchange(user, ExchangeChange::Delete { name, if_unused: false }).and(Ok(reply))?
-            }
-            RoutingCommand::Bind(mut definition) => {
-                definition.arguments.sort();
-                let BindingDefinition { source, destination, to_exchange, key, arguments } = definition.clone();
-                find(&source)?;
-                if let Some(text) = arguments.iter().map(|(name, _)| name).chain([&key]).find(|text| text.len() > 255) {
-                    return Err(invalid(
-                        "invalid-exchange",
-                        format!("a key or a header's name must have at most 255 bytes, got {}", text.len()),
-                    ));
-                }
-                let arguments =
-                    Table::encode(arguments.iter().map(|(name, text)| (name.as_str(), text.as_str().into()))).into();
-                self.change_exchange(
-                    user,
-                    ExchangeChange::Bind(ExchangeBinding { source, to_exchange, destination, key, arguments }),
-                )?;
-                RoutingReply::Bindings(vec![definition])
-            }
-            RoutingCommand::Unbind(mut definition) => {
-                definition.arguments.sort();
-                let found = exchanges
-                    .bindings_to(&definition.destination, definition.to_exchange)
-                    .find(|it| describe_binding(it) == definition);
-                let absent = || {
-                    missing(
-                        "binding-not-found",
-                        format!("exchange {:?} has no such binding to {:?}", definition.source, definition.destination),
-                    )
-                };
-                self.change_exchange(user, ExchangeChange::Unbind((**found.ok_or_else(absent)?).clone()))?;
-                RoutingReply::Bindings(vec![definition])
-            }
-        };
-        self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id))
-    }
-
-    fn change_exchange(&mut self, user: &Principal, change: ExchangeChange) -> Result<(), Refusal> {
-        ExchangeEditor { cx: self.cx, topology: self.topology }.change(user, change).map_err(|error| match error.kind {
-            ErrorKind::NotFound => missing("destination-not-found", error.text),
-            ErrorKind::DiskFull => error.into(),
-            _ => invalid("invalid-exchange", error.text),
-        })
-    }
+        RoutingCommand::ExchangeGet(name) => RoutingReply::Exchange(find(topology, name)?, false),
+        RoutingCommand::BindingList(name, part) => {
+            let page = exchanges.bindings_from(&find(topology, name)?.name).take(part.end).skip(part.start);
+            RoutingReply::Bindings(page.map(|it| BindingDefinition::of(it)).collect())
+        }
+        RoutingCommand::BindingsTo(name, is_exchange) => RoutingReply::Bindings(
+            exchanges.bindings_to(name, *is_exchange).map(|it| BindingDefinition::of(it)).collect(),
+        ),
+        RoutingCommand::Route(name, key, headers) => {
+            let (headers, mut queues) = (shapes::encode(headers).map_err(bad)?, SortedSet::new());
+            let add = |queue: &str| queues.extend([queue.to_owned()]);
+            exchanges.route(&find(topology, name)?.name, &[key], Some(Table(&headers)), &mut Search::default(), add);
+            RoutingReply::Queues(queues.into_iter().collect())
+        }
+        RoutingCommand::HostList => {
+            let mut hosts =
+                Vec::from_iter(topology.hosts().by_prefix().iter().map(|(prefix, it)| VirtualHost::of(prefix, *it)));
+            sort_by(&mut hosts, |a, b| a.name.cmp(&b.name));
+            RoutingReply::Hosts(hosts)
+        }
+        RoutingCommand::Declarations(names) => RoutingReply::Declarations(
+            names.iter().map(|name| exchanges.queues().get(name).map(QueueDeclaration::of)).collect(),
+        ),
+        _ => return Ok(None),
+    }))
 }
 
-fn describe_exchange(name: &str, exchange: &Exchange) -> ExchangeDefinition {
-    let Exchange { kind, delays, auto_delete, internal, alternate, .. } = exchange.clone();
-    ExchangeDefinition {
-        name: name.into(),
-        kind: kind.name().into(),
-        delayed: delays,
-        auto_delete,
-        internal,
-        alternate,
-    }
+fn change(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingCommand) -> Result<RoutingReply, Refusal> {
+    let ExchangeEditor { cx, topology } = &mut editor;
+    let (change, reply) = match command {
+        RoutingCommand::RulePut(definition) => {
+            let (name, rule) = (&definition.name, Rule::new(&definition).map_err(|why| invalid("invalid-rule", why))?);
+            topology.forwarding().check(name, &rule).map_err(|why| conflict("rule-conflict", why))?;
+            let reply = RoutingReply::Rule(rule.definition(name), topology.forwarding().get(name).is_none());
+            topology.define_route(cx, Kind::Forward, name, Some(rule.encode()));
+            cx.outbox.info(format!("forwarding rule {name:?} defined"));
+            return Ok(reply);
+        }
+        RoutingCommand::RuleDelete(name) => {
+            let absent = || missing("rule-not-found", format!("there is no forwarding rule {name:?}"));
+            let reply =
+                RoutingReply::Rule(topology.forwarding().get(&name).ok_or_else(absent)?.definition(&name), false);
+            topology.define_route(cx, Kind::Forward, &name, None);
+            cx.outbox.info(format!("forwarding rule {name:?} deleted"));
+            return Ok(reply);
+        }
+        RoutingCommand::HostPut(host) => return put_host(editor, host),
+        RoutingCommand::HostDelete(name) => return delete_host(editor, &name),
+        RoutingCommand::ExchangePut(definition) => {
+            let (exchange, name) = (definition.stored().map_err(bad)?, definition.name);
+            let reply =
+                RoutingReply::Exchange(ExchangeDefinition::of(&name, &exchange), find(topology, &name).is_err());
+            (ExchangeChange::Declare(name, exchange), reply)
+        }
+        RoutingCommand::ExchangeDelete(name) => {
+            let reply = RoutingReply::Exchange(find(topology, &name)?, false);
+            (ExchangeChange::Delete { name, if_unused: false }, reply)
+        }
+        RoutingCommand::Bind(binding) => {
+            find(topology, &binding.source)?;
+            (ExchangeChange::Bind(binding.stored().map_err(bad)?), RoutingReply::Bindings(vec![binding]))
+        }
+        RoutingCommand::Unbind(binding) => {
+            let BindingDefinition { source, destination, to_exchange, .. } = &binding;
+            let found = topology
+                .exchanges()
+                .bindings_to(destination, *to_exchange)
+                .find(|it| BindingDefinition::of(it) == binding);
+            let absent =
+                || missing("binding-not-found", format!("exchange {source:?} has no such binding to {destination:?}"));
+            (ExchangeChange::Unbind((**found.ok_or_else(absent)?).clone()), RoutingReply::Bindings(vec![binding]))
+        }
+        other => unreachable!("not a change of routes: {other:?}"),
+    };
+    editor.change(user, change).and(Ok(reply)).map_err(|error| match error.kind {
+        ErrorKind::NotFound => missing("destination-not-found", error.text),
+        ErrorKind::DiskFull => error.into(),
+        _ => bad(error.text),
+    })
 }
 
-fn describe_binding(binding: &ExchangeBinding) -> BindingDefinition {
-    let ExchangeBinding { source, to_exchange, destination, key, arguments } = binding.clone();
-    let show = |value: Value<'_>| value.as_text().map_or_else(|| format!("{value:?}"), String::from);
-    BindingDefinition {
-        source,
-        destination,
-        to_exchange,
-        key,
-        arguments: Table(&arguments).iter().map(|(name, value)| (name.into(), show(value))).collect(),
+fn put_host(ExchangeEditor { cx, topology }: ExchangeEditor<'_>, host: VirtualHost) -> Result<RoutingReply, Refusal> {
+    host.check().map_err(|why| invalid("invalid-name", why))?;
+    let is_new = !topology.hosts().by_prefix().contains_key(&host_prefix(&host.name));
+    if is_new && topology.hosts().by_prefix().len() >= MAX_HOSTS {
+        return Err(conflict("vhost-limit", format!("there can be at most {MAX_HOSTS} virtual hosts")));
+    }
+    let limits = HostLimits { connections: host.max_connections, queues: host.max_queues };
+    topology.define_route(cx, Kind::VirtualHost, &host.name, Some(limits.encode()));
+    Ok(RoutingReply::Host(host, is_new))
+}
+
+fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingReply, Refusal> {
+    let (prefix, absent) =
+        (host_prefix(name), || missing("vhost-not-found", format!("there is no virtual host {name:?}")));
+    let limits = *editor.topology.hosts().by_prefix().get(&prefix).ok_or_else(absent)?;
+    match editor.topology.count_in_host(&prefix) {
+        _ if prefix.is_empty() => Err(conflict("vhost-in-use", "the virtual host / cannot be deleted".into())),
+        count @ 1.. => Err(conflict(
+            "vhost-in-use",
+            format!("virtual host {name:?} has {count} queues; use force to delete them too"),
+        )),
+        0 => {
+            editor.remove_host(&prefix);
+            Ok(RoutingReply::Host(VirtualHost::of(&prefix, limits), false))
+        }
     }
 }

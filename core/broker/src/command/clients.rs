@@ -102,6 +102,8 @@ pub struct ConnectionReport {
     pub user: String,
     /// The name that the client gave itself.
     pub container: String,
+    /// Only AMQP 0-9-1 has another one than `/`.
+    pub virtual_host: String,
     /// The protocol's name.
     pub protocol: &'static str,
     /// Whether it arrived over TLS.

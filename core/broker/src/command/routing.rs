@@ -1,4 +1,4 @@
-//! Commands about forwarding rules and exchanges.
+//! Commands about forwarding rules, virtual hosts and exchanges.
 
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,48 @@ pub struct ForwardingRule {
     pub redirect: bool,
 }
 
+/// A value in the arguments of a queue or a binding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Argument {
+    /// A string.
+    Text(String),
+    /// A number of any integer type.
+    Integer(i64),
+    /// A boolean.
+    Flag(bool),
+    /// Any other value, as a field table has it: its type and its bytes.
+    Encoded(Vec<u8>),
+}
+
+/// Arguments by name.
+pub type Arguments = std::collections::BTreeMap<String, Argument>;
+
+/// A namespace for queues and exchanges.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VirtualHost {
+    /// What clients give when they connect.
+    pub name: String,
+    /// Maximum connections of AMQP 0-9-1 on each node.
+    pub max_connections: Option<u32>,
+    /// Maximum queues.
+    pub max_queues: Option<u32>,
+}
+
+/// How clients of AMQP 0-9-1 must declare a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueDeclaration {
+    /// Only compared between declarations, because every queue is stored.
+    pub durable: bool,
+    /// It ends with its last consumer.
+    pub auto_delete: bool,
+    /// It belongs to a connection. Only reports have this.
+    pub exclusive: bool,
+    /// A name without `x-` is that of a policy: it has the same effect, but clients do not repeat it.
+    pub arguments: Arguments,
+}
+
 /// An exchange of AMQP 0-9-1.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -26,6 +68,8 @@ pub struct ExchangeDefinition {
     pub kind: String,
     /// It honors the header `x-delay`.
     pub delayed: bool,
+    /// What clients must declare, although every exchange is stored.
+    pub durable: bool,
     /// It ends with its last binding.
     pub auto_delete: bool,
     /// Clients cannot publish to it.
@@ -46,11 +90,12 @@ pub struct BindingDefinition {
     pub to_exchange: bool,
     /// The routing key or pattern.
     pub key: String,
-    /// For a headers exchange: `x-match` and the headers, as text.
-    pub arguments: Vec<(String, String)>,
+    /// For a headers exchange: `x-match` and the headers.
+    pub arguments: Arguments,
 }
 
-/// A command for administrators. Changes are answered when they are durable, and in force on the reachable nodes.
+/// Only the commands about queues are open to other users than administrators.
+/// Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RoutingCommand {
@@ -62,6 +107,8 @@ pub enum RoutingCommand {
     RuleDelete(String),
     /// Lists up to so many exchanges whose names follow the given one. Answered by [`RoutingReply::Exchanges`].
     ExchangeList(String, usize),
+    /// Answered by [`RoutingReply::Exchange`].
+    ExchangeGet(String),
     /// Creates an exchange, unless it exists with the same properties. Answered by [`RoutingReply::Exchange`].
     ExchangePut(ExchangeDefinition),
     /// Deletes an exchange with its bindings. Answered by [`RoutingReply::Exchange`].
@@ -72,6 +119,31 @@ pub enum RoutingCommand {
     Bind(BindingDefinition),
     /// Takes a binding as it is listed. Answered by [`RoutingReply::Bindings`].
     Unbind(BindingDefinition),
+    /// Lists the bindings to a queue, or with `true` to an exchange. Answered by [`RoutingReply::Bindings`].
+    BindingsTo(String, bool),
+    /// Asks where an exchange would send a message with this key and these headers. Answered by [`RoutingReply::Queues`].
+    Route(String, String, Arguments),
+    /// Answered by [`RoutingReply::Hosts`].
+    HostList,
+    /// Creates a virtual host, or replaces its limits. Answered by [`RoutingReply::Host`].
+    HostPut(VirtualHost),
+    /// Deletes a virtual host without queues, and closes its connections. Answered by [`RoutingReply::Host`].
+    HostDelete(String),
+    /// Looks up these queues. Answered by [`RoutingReply::Declarations`].
+    Declarations(Vec<String>),
+    /// Does what `queue.declare` does. Answered by [`RoutingReply::Done`].
+    QueueDeclare(String, QueueDeclaration),
+    /// Does what `queue.purge` does, on all nodes. Answered by [`RoutingReply::Done`].
+    QueuePurge(String),
+    /// Does what `queue.delete` does, on all nodes. Answered by [`RoutingReply::Done`].
+    QueueDelete {
+        /// The queue.
+        name: String,
+        /// Fail if it has consumers.
+        if_unused: bool,
+        /// Fail if it has messages.
+        if_empty: bool,
+    },
 }
 
 /// The reply to a [`RoutingCommand`].
@@ -88,4 +160,14 @@ pub enum RoutingReply {
     Exchange(ExchangeDefinition, bool),
     /// The bindings that were listed or changed.
     Bindings(Vec<BindingDefinition>),
+    /// The names of queues, in order.
+    Queues(Vec<String>),
+    /// All virtual hosts, in name order.
+    Hosts(Vec<VirtualHost>),
+    /// A virtual host, and whether the command created it.
+    Host(VirtualHost, bool),
+    /// One for each queue that was named, if it was declared over AMQP 0-9-1.
+    Declarations(Vec<Option<QueueDeclaration>>),
+    /// The change is made.
+    Done,
 }

@@ -30,6 +30,17 @@ impl TxnWork {
     }
 }
 
+/// Fails if a client of a protocol without virtual hosts names one, because it would end up in `/`.
+pub(crate) fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<(), Error> {
+    let prefix = packhorse_model::host_prefix(host.unwrap_or("/"));
+    if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
+        return Ok(());
+    }
+    let text =
+        format!("only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\"");
+    Err(Error::new(ErrorKind::NotImplemented, text))
+}
+
 impl Addresses<'_> {
     pub(super) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
         if self.cx.may_use_temporary(user, queue) {

@@ -4,6 +4,7 @@
 
 mod advisories;
 mod declarations;
+mod host_connections;
 mod job;
 mod job_search;
 mod leases;
@@ -21,7 +22,7 @@ use crate::content::classic::Stamp;
 use crate::error::Error;
 use crate::mail::{
     AGENT, AGENT_COMMANDS, AgentMail, Answer, Census, ClientKey, LinkRef, Pacing, Payload, Principal, ProducerSignal,
-    REGISTRY, Service, ServiceEvent, TxnHandle,
+    REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
 };
 use crate::topology::Route;
 use advisories::Advisories;
@@ -57,6 +58,10 @@ impl Agent {
             }
             AgentMail::Recovered => self.declarations.on_recovered(broker),
             AgentMail::Declare(link, user, request) => self.declarations.on_request(broker, link, user, request),
+            AgentMail::Manage(id, user, name, action) => {
+                self.declarations.on_action(broker, Requester::Command(id), user, name, action)
+            }
+            AgentMail::HostDeleted(prefix) => self.declarations.connections.expel(broker, &prefix),
             AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
                 let census = broker.queues.consumers(broker.cx).census(queue).unwrap_or_default();

@@ -53,6 +53,7 @@ pub(super) struct Relay {
     /// Memory for routing through exchanges.
     pub(super) search: crate::topology::Search,
     pub(super) routes: Vec<Route>,
+    pub(super) full_name: String,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }

@@ -21,6 +21,10 @@ pub(crate) enum AgentMail {
     Recovered,
     Subscribed(LinkRef, QueueId, ConsumerId),
     Declare(LinkRef, Principal, Declaration),
+    /// An operator's command with this id.
+    Manage(u64, Principal, QueueName, super::QueueAction),
+    /// With the prefix of the virtual host.
+    HostDeleted(String),
     /// The catalog has a new [`super::DeclaredQueue`] of this name, or has lost it.
     Redeclared(QueueName),
     /// To the queue's shard, which completes the census and responds.

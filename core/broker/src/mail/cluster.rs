@@ -106,6 +106,7 @@ pub(crate) enum Kind {
     Exchange = 9,
     Binding = 10,
     DeclaredQueue = 11,
+    VirtualHost = 12,
 }
 
 impl Kind {
@@ -122,13 +123,14 @@ impl Kind {
             Kind::Exchange,
             Kind::Binding,
             Kind::DeclaredQueue,
+            Kind::VirtualHost,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 
     /// Returns whether every shard needs the definition to route messages. A single broker keeps these in its catalog too.
     pub(crate) fn is_routing(self) -> bool {
-        matches!(self, Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue)
+        matches!(self, Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue | Kind::VirtualHost)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -144,6 +146,7 @@ impl Kind {
             Kind::Exchange => "exchange",
             Kind::Binding => "binding",
             Kind::DeclaredQueue => "queue declaration",
+            Kind::VirtualHost => "virtual host",
         }
     }
 
@@ -154,7 +157,9 @@ impl Kind {
             Kind::User => Service::Users,
             Kind::Home => Service::Homes,
             Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
-            Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue => Service::Definitions,
+            Kind::Forward | Kind::Exchange | Kind::Binding | Kind::DeclaredQueue | Kind::VirtualHost => {
+                Service::Definitions
+            }
         }
     }
 }

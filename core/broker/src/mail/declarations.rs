@@ -64,25 +64,40 @@ wire_struct! {
         pub(crate) auto_delete: bool,
         /// For an exclusive queue: the node, its run and the connection.
         pub(crate) owner: Option<(BrokerId, (u64, u64))>,
-        /// The arguments that have an effect, as text.
+        /// The arguments that have an effect, as text. Those without `x-` are from a policy, and clients do not repeat them.
         pub(crate) arguments: Vec<(String, String)>,
         /// See [`super::Principal::for_other_node`].
         pub(crate) creator: Option<String>,
     }
 }
 
+wire_struct! {
+    /// The limits of a virtual host.
+    #[derive(Copy, Default)]
+    pub(crate) struct HostLimits {
+        /// On each node.
+        pub(crate) connections: Option<u32>,
+        pub(crate) queues: Option<u32>,
+    }
+}
+
 impl DeclaredQueue {
+    /// Returns an argument, or else what the policy says.
+    pub(crate) fn effective(&self, name: &str) -> Option<&str> {
+        self.argument(name).or_else(|| self.argument(name.strip_prefix("x-")?))
+    }
+
     pub(crate) fn argument(&self, name: &str) -> Option<&str> {
         self.arguments.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn expires_ms(&self) -> Option<u64> {
-        self.argument("x-expires")?.parse().ok()
+        self.effective("x-expires")?.parse().ok()
     }
 
     /// Returns the exchange for dead letters, and the routing key that replaces theirs.
     pub(crate) fn dead_letter_route(&self) -> Option<(&str, Option<&str>)> {
-        Some((self.argument("x-dead-letter-exchange")?, self.argument("x-dead-letter-routing-key")))
+        Some((self.effective("x-dead-letter-exchange")?, self.effective("x-dead-letter-routing-key")))
     }
 }
 
@@ -125,6 +140,17 @@ pub(crate) enum Declaration {
     Queue(QueueName, QueueAction),
     /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the answer does not.
     Release,
+    /// Admits the connection to the virtual host with this prefix. It gets `Answer::Ended` if that is deleted.
+    Enter(String),
+    /// Has no answer.
+    Leave(String),
+}
+
+/// Who waits for the result of a [`Declaration`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    Link(super::LinkRef),
+    Command(u64),
 }
 
 wire_struct! {
@@ -138,6 +164,8 @@ wire_struct! {
         pub(crate) has_sole_consumer: bool,
         /// Its `x-expires` has not passed since its last use.
         pub(crate) is_recent: bool,
+        /// Its `x-consumer-timeout`, which only the asking node fills in.
+        pub(crate) timeout_ms: Option<u64>,
     }
 }
 
@@ -174,6 +202,7 @@ mod tests {
         let binding =
             ExchangeBinding { source: "e".into(), destination: "q".into(), key: "k".into(), ..Default::default() };
         assert_eq!(ExchangeBinding::decode(b"\0\0\0\x01e\0\0\0\0\x01q\0\0\0\x01k\0\0\0\0"), Ok(binding));
+        assert_eq!(HostLimits::decode(b"\0\x01\0\0\0\x07"), Ok(HostLimits { connections: None, queues: Some(7) }));
         let queue = DeclaredQueue::decode(b"\x01\0\0\0\0\0\x01\0\0\0\x09x-expires\0\0\0\x015\0").unwrap();
         assert_eq!((queue.durable, queue.auto_delete, queue.expires_ms()), (true, false, Some(5)));
     }

@@ -138,7 +138,7 @@ impl Driver {
         let target = match relocation.token {
             Some(command) => self.relocations.moves.get(&command).map(|progress| progress.to),
             None => {
-                let name = topology.dead_letter_target(cx, from.queue, reason_of(relocation));
+                let name = &*topology.dead_letter_target(cx, from.queue, reason_of(relocation));
                 let target = topology.directory().by_name(name).map(|queue| queue.id);
                 if target.is_none()
                     && let Ok(name) = QueueName::new(name)

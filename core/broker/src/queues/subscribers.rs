@@ -199,7 +199,7 @@ impl Consumers<'_> {
             depth: queue.stats().depth,
             consumers: active().count() as u64,
             has_sole_consumer: active().any(|it| it.role == Some(ConsumerRole::Sole)),
-            is_recent: false,
+            ..Census::default()
         })
     }
 

@@ -260,7 +260,7 @@ impl WaitingMessages {
 
     /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
     pub(super) fn check_dead_letter_queue(&mut self, cx: &Context, topology: &Topology, slot: usize, queue: &Queue) {
-        let target = topology.directory().by_name(topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
+        let target = topology.directory().by_name(&topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
         self.queues[slot].drops_may_fail =
             queue.jammed() || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
     }

@@ -65,6 +65,7 @@ impl Session {
                     peer: peer.address.to_string(),
                     user: clip(peer.user.name()).into(),
                     container: clip(&peer.client_id).into(),
+                    virtual_host: packhorse_model::host_of(&peer.host_prefix).into(),
                     protocol,
                     encrypted: self.login.channel.encrypted,
                     age_ms: broker.mono_ms().saturating_sub(self.began_ms),

@@ -1,7 +1,9 @@
 //! The definitions of all queues, by name and by id. Every shard has its own copy.
 
 use crate::mail::QueueDefinition;
-use packhorse_model::{Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap};
+use packhorse_model::{
+    Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap, split_host,
+};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -13,6 +15,8 @@ pub(crate) struct Directory {
     topics: SortedMap<QueueName, QueueId>,
     /// Boxed, because up to half of the table is vacant.
     by_id: Map<QueueId, Box<QueueDefinition>>,
+    /// The number of queues in each virtual host, by its prefix.
+    counts: SortedMap<String, usize>,
     /// The settings of the newest queue. Most queues share them.
     recent_settings: Arc<QueueSettings>,
 }
@@ -31,6 +35,9 @@ impl Directory {
                 names.insert(name.clone(), id);
             }
         }
+        if !self.by_id.contains_key(&id) {
+            self.count(id, &name, 1);
+        }
         if settings != self.recent_settings {
             self.recent_settings = settings;
         }
@@ -46,11 +53,24 @@ impl Directory {
 
     pub(super) fn remove(&mut self, id: QueueId) -> Option<QueueDefinition> {
         let queue = self.by_id.remove(&id)?;
+        self.count(id, &queue.name, -1);
         // The name may belong to a newer queue by now.
         if let Some(names) = self.namespace(id).filter(|names| names.get(&queue.name) == Some(&id)) {
             names.remove(&queue.name);
         }
         Some(*queue)
+    }
+
+    fn count(&mut self, id: QueueId, name: &QueueName, change: isize) {
+        if id.kind() == QueueKind::Queue && !id.is_transient() {
+            let prefix = split_host(name.as_str()).0;
+            let count = self.counts.remove(prefix).unwrap_or(0).saturating_add_signed(change);
+            self.counts.extend((count > 0).then(|| (prefix.into(), count)));
+        }
+    }
+
+    pub(super) fn count_in_host(&self, prefix: &str) -> usize {
+        self.counts.get(prefix).copied().unwrap_or(0)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -9,7 +9,7 @@ use crate::mail::{Exchange, ExchangeBinding, ExchangeChange, ExchangeKind, Kind,
 use packhorse_access::Right;
 use packhorse_amqp091::Table;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{DuplicateId, QueueKind, QueueName, is_system_queue};
+use packhorse_model::{DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host};
 use std::sync::Arc;
 
 const MAX_EXCHANGES: usize = 100_000;
@@ -22,8 +22,20 @@ pub(crate) struct ExchangeEditor<'a> {
     pub(crate) topology: &'a mut Topology,
 }
 
+/// Describes a full name as RabbitMQ does.
+pub(crate) fn located(name: &str) -> String {
+    format!("'{}' in vhost '{}'", split_host(name).1.escape_debug(), host_of(name).escape_debug())
+}
+
+fn check_same_host(from: &str, to: &str) -> Result<(), Error> {
+    if split_host(from).0 == split_host(to).0 {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::Invalid, format!("exchange {} cannot route to {}", located(from), located(to))))
+}
+
 pub(crate) fn missing(what: &str, name: &str) -> Error {
-    Error::new(ErrorKind::NotFound, format!("no {what} '{}' in vhost '/'", name.escape_debug()))
+    Error::new(ErrorKind::NotFound, format!("no {what} {}", located(name)))
 }
 
 /// Fails if a declaration differs from what exists.
@@ -36,15 +48,13 @@ pub(crate) fn check_equivalent(
     let [received, current] =
         [received, current].map(|value| value.map_or("none".into(), |it| format!("'{}'", it.to_string())));
     let text = || {
-        format!(
-            "inequivalent arg '{field}' for {what} '{name}' in vhost '/': received {received} but current is {current}"
-        )
+        format!("inequivalent arg '{field}' for {what} {}: received {received} but current is {current}", located(name))
     };
     if received == current { Ok(()) } else { Err(Error::new(ErrorKind::Invalid, text())) }
 }
 
 fn check_not_default(name: &str) -> Result<(), Error> {
-    if name.is_empty() {
+    if split_host(name).1.is_empty() {
         Err(Error::new(ErrorKind::Unauthorized, "operation not permitted on the default exchange"))
     } else {
         Ok(())
@@ -52,10 +62,11 @@ fn check_not_default(name: &str) -> Result<(), Error> {
 }
 
 fn check_not_reserved(name: &str) -> Result<(), Error> {
-    if name.starts_with("amq.") {
+    let local = split_host(name).1;
+    if local.starts_with("amq.") {
         return Err(Error::new(
             ErrorKind::Unauthorized,
-            format!("exchange name '{name}' contains reserved prefix 'amq.*'"),
+            format!("exchange name '{local}' contains reserved prefix 'amq.*'"),
         ));
     }
     check_not_default(name)
@@ -82,7 +93,7 @@ impl ExchangeEditor<'_> {
                     if is_own { self.cx.access.authorize(user, Right::Create, &name) } else { Err(error) }
                 })?;
                 if if_unused && self.topology.exchanges.bindings_from(&name).next().is_some() {
-                    return Err(Error::new(ErrorKind::Invalid, format!("exchange '{name}' in vhost '/' in use")));
+                    return Err(Error::new(ErrorKind::Invalid, format!("exchange {} in use", located(&name))));
                 }
                 let bindings = self.remove(&name);
                 self.unbind(bindings);
@@ -125,8 +136,9 @@ impl ExchangeEditor<'_> {
         }
         check_not_reserved(name)?;
         self.cx.access.authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
+        self.topology.hosts.limits_for(self.cx, name)?;
         if let Some(alternate) = &new.alternate {
-            check_not_default(alternate)?;
+            check_not_default(alternate).and(check_same_host(name, alternate))?;
             self.cx.access.authorize(user, Right::Receive, name)?;
             self.cx.access.authorize(user, Right::Send, QueueName::new(alternate)?.as_str())?;
         }
@@ -149,6 +161,7 @@ impl ExchangeEditor<'_> {
 
     fn authorize_binding(&self, user: &Principal, binding: &ExchangeBinding) -> Result<(), Error> {
         check_not_default(&binding.source).and(check_not_default(&binding.destination))?;
+        check_same_host(&binding.source, &binding.destination)?;
         self.cx.access.authorize(user, Right::Receive, &binding.source)?;
         Ok(self.cx.access.authorize(user, Right::Send, &binding.destination)?)
     }
@@ -211,6 +224,16 @@ impl ExchangeEditor<'_> {
                 bindings.extend(self.remove(&binding.source));
             }
         }
+    }
+
+    /// Removes a virtual host that has no queues, with its exchanges.
+    pub(crate) fn remove_host(&mut self, prefix: &str) {
+        let names = self.topology.exchanges.all().range(Arc::<str>::from(prefix)..).map(|(name, _)| name.clone());
+        for name in Vec::from_iter(names.take_while(|name| name.starts_with(prefix))) {
+            let bindings = self.remove(&name);
+            self.unbind(bindings);
+        }
+        self.erase(Kind::VirtualHost, &host_of(prefix));
     }
 
     /// Removes the declaration and the bindings of a queue that is gone.

@@ -77,10 +77,8 @@ impl ExchangeBinding {
 
 impl Exchanges {
     pub(super) fn new(seed: Seed) -> Exchanges {
-        let predefined =
-            PREDEFINED.map(|(name, kind)| (name.into(), Exchange { kind, durable: true, ..Exchange::default() }));
-        Exchanges {
-            by_name: predefined.into_iter().collect(),
+        let mut exchanges = Exchanges {
+            by_name: SortedMap::new(),
             queues: SortedMap::new(),
             exclusive: SortedSet::new(),
             bindings: seed.map(),
@@ -88,6 +86,17 @@ impl Exchanges {
             by_destination: Index::new(),
             keys: Keys::new(seed),
             binding_bytes: 0,
+        };
+        exchanges.predefine("", true);
+        exchanges
+    }
+
+    /// Adds or removes the exchanges that every virtual host has.
+    pub(super) fn predefine(&mut self, prefix: &str, exists: bool) {
+        for (name, kind) in PREDEFINED {
+            let name = Arc::<str>::from([prefix, name].concat());
+            self.by_name.remove(&name);
+            self.by_name.extend(exists.then(|| (name, Exchange { kind, durable: true, ..Exchange::default() })));
         }
     }
 

@@ -10,10 +10,11 @@ use crate::options::Options;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    AddressRule, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, Reason, SettingKind,
-    SortedMap, SortedSet,
+    AddressRule, NAME_LIMIT_BYTES, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings,
+    REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet, split_host,
 };
 use packhorse_store::{Meta, MetaKind};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Follows the name of a setting in the stored line that says who chose it.
@@ -220,35 +221,47 @@ impl Topology {
 
     /// Returns whether any setting names this queue as a dead-letter or expiry queue.
     pub(crate) fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
-        name.as_str() == config.dead_letter_queue
-            || *name == self.policies.expiry_queue
+        let local = split_host(name.as_str()).1;
+        local == config.dead_letter_queue
+            || local == self.policies.expiry_queue.as_str()
             || self.policies.source_of(name).is_some()
-            || self.rules().iter().flat_map(|rule| rule.settings.targets()).any(|target| target == name.as_str())
+            || self
+                .rules()
+                .iter()
+                .flat_map(|rule| rule.settings.targets())
+                .any(|target| target == name.as_str() || target == local)
     }
 
     /// Returns the name of the queue that takes the messages that leave `source` for `reason`. That is the broker's
-    /// default if the user who chose another has lost the right to send there.
-    pub(crate) fn dead_letter_target<'a>(&'a self, cx: &'a Context, source: QueueId, reason: Reason) -> &'a str {
+    /// default if the user who chose another has lost the right to send there. It is always in the source's virtual host.
+    pub(crate) fn dead_letter_target<'a>(&'a self, cx: &'a Context, source: QueueId, reason: Reason) -> Cow<'a, str> {
         let policy = self.policy(source);
         let (named, default) = match reason {
             Reason::Expired => (policy.and_then(|policy| policy.expiry.as_ref()), self.policies.expiry_queue.as_str()),
             _ => (policy.and_then(|policy| policy.queue.dead_letter.as_ref()), cx.config.dead_letter_queue.as_str()),
         };
-        let is_allowed = |name: &&QueueName| {
+        let prefix = self.directory.by_id(source).map_or("", |queue| split_host(queue.name.as_str()).0);
+        let within_host = |name: &'a str| match split_host(name) {
+            (own, _) if own == prefix || name == REROUTING_QUEUE => Cow::Borrowed(name),
+            (_, local) => {
+                [prefix, &local[..local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len())]].concat().into()
+            }
+        };
+        let is_allowed = |name: &&'a QueueName| {
             let chooser = self.chooser(source, if reason == Reason::Expired { "expiry" } else { "dead_letter" });
-            name.as_str() == packhorse_model::REROUTING_QUEUE
+            name.as_str() == REROUTING_QUEUE
                 || !self.policies.targets.contains(&((*name).clone(), source))
                 || chooser
                     .and_then(|name| cx.access.user(name))
-                    .is_none_or(|user| user.rights(name.as_str()).contains(Right::Send))
+                    .is_none_or(|user| user.rights(&within_host(name.as_str())).contains(Right::Send))
         };
-        named.filter(is_allowed).map_or(default, QueueName::as_str)
+        within_host(named.filter(is_allowed).map_or(default, QueueName::as_str))
     }
 
     /// Replaces a target that a report shows by the queue that really takes those messages.
     pub(crate) fn correct_target(&self, cx: &Context, source: QueueId, reason: Reason, shown: &mut Option<QueueName>) {
         if let Some(shown) = shown.as_mut().filter(|_| self.policy(source).is_some())
-            && let Ok(actual) = QueueName::new(self.dead_letter_target(cx, source, reason))
+            && let Ok(actual) = QueueName::new(&self.dead_letter_target(cx, source, reason))
         {
             *shown = actual;
         }

@@ -9,7 +9,7 @@ use crate::catalog::Change;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AgentMail, Body, Kind, TopologyMail};
-use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
+use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
 /// Prefixes that a link always interprets if the queue behind them exists.
 const QUEUE_PREFIXES: [&str; 2] = ["queue://", "/queues/"];
@@ -46,6 +46,10 @@ impl Topology {
         &self.exchanges
     }
 
+    pub(crate) fn hosts(&self) -> &super::virtual_hosts::VirtualHosts {
+        &self.hosts
+    }
+
     /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in force.
     pub(crate) fn define_route(&mut self, cx: &mut Context, kind: Kind, name: &str, value: Option<Vec<u8>>) {
         cx.define(kind, name, value, Change::Explicit);
@@ -60,12 +64,17 @@ impl Topology {
         self.apply_route(kind, name, value.as_deref());
         if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
             cx.outbox.post(AgentMail::Redeclared(name).into());
+        } else if kind == Kind::VirtualHost && value.is_none() {
+            cx.outbox.post(AgentMail::HostDeleted(host_prefix(name)).into());
         }
     }
 
     pub(crate) fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
         if kind == Kind::Forward {
             self.forwarding.set(name, value.and_then(|value| Rule::decode(name, value)));
+        } else if kind == Kind::VirtualHost {
+            self.hosts.apply(name, value);
+            self.exchanges.predefine(&host_prefix(name), value.is_some() || name == "/");
         } else {
             self.exchanges.apply(kind, name, value);
         }

@@ -4,3 +4,4 @@ mod channels;
 pub(crate) mod client;
 mod exchanges;
 mod queues;
+pub(crate) mod virtual_hosts;

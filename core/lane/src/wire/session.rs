@@ -73,9 +73,12 @@ wire_struct! {
 }
 
 impl Terms {
-    /// Returns whether the named queue is carried.
+    /// Returns whether the named queue is carried. In a cluster, `#` includes all virtual hosts.
     pub fn covers(&self, queue: &QueueName) -> bool {
-        self.include.matches(queue.as_str())
+        (self.include.matches(queue.as_str())
+            || self.bridge.is_none()
+                && !packhorse_model::split_host(queue.as_str()).0.is_empty()
+                && self.include.matches(""))
             && !self.exclude.matches(queue.as_str())
             && (self.bridge.is_none() || !packhorse_model::is_system_queue(queue.as_str()))
     }

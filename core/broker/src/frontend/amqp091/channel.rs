@@ -119,10 +119,10 @@ impl Channel {
                 return refuse(NOT_IMPLEMENTED, format!("prefetch_size!=0 ({prefetch_size})"));
             }
             Method::Consume { queue, .. } => {
-                return consumers.subscribe(broker, shared, self.declarer.queue(queue)?, method);
+                return consumers.subscribe(broker, shared, self.declarer.queue(shared, queue)?, method);
             }
             Method::Get { queue, no_ack } => {
-                return consumers.fetch(broker, shared, self.declarer.queue(queue)?, no_ack);
+                return consumers.fetch(broker, shared, self.declarer.queue(shared, queue)?, no_ack);
             }
             Method::Cancel { consumer, no_wait } => {
                 consumers.cancel(broker, shared, consumer);

@@ -188,8 +188,14 @@ impl Connection {
             {
                 shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
                 if let Event::Declared(result) = event {
-                    shared.census = result.map_err(|error| shared.failure = Some(error.into())).ok();
+                    let is_open = self.phase == Phase::Open;
+                    let stop =
+                        |error: Error| if is_open { error.into() } else { Stop::Failed(NOT_ALLOWED, error.text) };
+                    shared.census = result.map_err(|error| shared.failure = Some(stop(error))).ok();
                 }
+            }
+            Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
+                self.fail(broker, CONNECTION_FORCED, &error.text, NO_METHOD)
             }
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
                 (shared.failure, shared.wait) = (Some(error.into()), None)
@@ -283,6 +289,7 @@ impl Connection {
         if reason != CloseReason::Shutdown {
             self.shared.release_queues(broker);
         }
+        self.shared.leave_host(broker);
         self.shared.session.log_out(broker);
     }
 
@@ -310,6 +317,16 @@ impl Connection {
         if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
             self.phase = Phase::Closed;
         } else if self.shared.wait.take_if(|wait| *wait == Wait::NextTurn).is_some() {
+            self.receive(broker, &[]);
+        }
+        let now_ms = broker.env().mono_ms;
+        if self.shared.timeouts_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            let channels = self.channels.iter_mut();
+            let late = channels.filter_map(|(id, it)| Some((*id, it.consumers.find_late(&mut self.shared, now_ms)?)));
+            for (id, ms) in Vec::from_iter(late) {
+                let text = format!("delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms");
+                self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
+            }
             self.receive(broker, &[]);
         }
     }
@@ -365,7 +382,11 @@ impl Connection {
             has_output: !shared.output.fill().is_empty,
             buffered_bytes,
             pause: by_peer.or((self.unread.len() > MAX_STALLED_BYTES).then_some(Pause::Broker)),
-            deadline_ms: if let Phase::Closing(at_ms) = self.phase { Some(at_ms) } else { next_turn },
+            deadline_ms: if let Phase::Closing(at_ms) = self.phase {
+                Some(at_ms)
+            } else {
+                next_turn.or(shared.timeouts_ms)
+            },
             is_finished: self.phase == Phase::Closed,
         };
         shared.session.end_turn(broker, turn)

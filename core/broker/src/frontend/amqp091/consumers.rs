@@ -2,7 +2,6 @@
 //!
 //! Deliveries belong to the channel, so a link outlives its consumer until they are acknowledged.
 
-use super::arguments::consumer_options;
 use super::declare::generated_name;
 use super::shared::Shared;
 use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
@@ -12,9 +11,18 @@ use crate::error::ErrorKind;
 use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, Settlement};
 use crate::mail::{Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle};
 use crate::session::{Link, LinkEnd};
+use crate::topology::arguments::consumer_options;
+use crate::topology::located;
 use packhorse_amqp091::Method;
-use packhorse_model::{Outcome, QueueName, SortedMap};
+use packhorse_model::{Outcome, QueueName, SortedMap, split_host};
 use packhorse_queue::ConsumerOptions;
+
+/// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the next period begins.
+struct Timeout {
+    period_ms: u64,
+    due_ms: u64,
+    tag: u64,
+}
 
 #[derive(Default)]
 pub(super) struct Consumers {
@@ -24,6 +32,7 @@ pub(super) struct Consumers {
     by_tag: SortedMap<Box<str>, u32>,
     /// The links that `basic.get` has opened, by queue.
     fetchers: SortedMap<QueueName, u32>,
+    timeouts: SortedMap<u32, Timeout>,
     ledger: Ledger,
     /// The count for the next consumer.
     prefetch: u32,
@@ -109,16 +118,21 @@ impl Consumers {
         if self.by_tag.contains_key(consumer) {
             return refuse(NOT_ALLOWED, format!("attempt to reuse consumer tag '{}'", consumer.escape_debug()));
         }
-        if queue.as_str() == DIRECT_REPLY_TO {
+        if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
             let census = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Consume))?;
             if census.has_sole_consumer || exclusive && census.consumers > 0 {
-                return refuse(ACCESS_REFUSED, format!("queue '{queue}' in vhost '/' in exclusive use"));
+                return refuse(ACCESS_REFUSED, format!("queue {} in exclusive use", located(queue.as_str())));
             }
         }
         let role = if exclusive { ConsumerRole::Sole } else { ConsumerRole::Shared };
-        let number = self.open(broker, shared, queue, consumer_options(arguments, exclusive)?, role)?;
+        let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
+        let number = self.open(broker, shared, queue, options, role)?;
+        if let Some(ms) = timeout_ms.or(shared.census.and_then(|it| it.timeout_ms)) {
+            self.timeouts.insert(number, Timeout { period_ms: ms.max(1_000), due_ms: 0, tag: 0 });
+            shared.timeouts_ms = Some(broker.env().mono_ms);
+        }
         let tag: Box<str> = if consumer.is_empty() { generated_name(broker, "ctag").into() } else { consumer.into() };
         if !no_wait {
             shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
@@ -129,6 +143,21 @@ impl Consumers {
             self.run_all(broker, shared);
         }
         Ok(())
+    }
+
+    /// Returns the timeout that a consumer has exceeded, if any.
+    pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
+        for (number, timeout) in self.timeouts.iter_mut() {
+            if timeout.due_ms <= now_ms {
+                let mut old = self.ledger.unacked.iter().take_while(|sent| sent.tag <= timeout.tag);
+                if old.any(|sent| sent.subscriber == *number) {
+                    return Some(timeout.period_ms);
+                }
+                (timeout.due_ms, timeout.tag) = (now_ms + timeout.period_ms, self.ledger.last_tag);
+            }
+            shared.timeouts_ms = Some(shared.timeouts_ms.unwrap_or(u64::MAX).min(timeout.due_ms));
+        }
+        None
     }
 
     fn open_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, no_ack: bool) -> Result<QueueName, Stop> {
@@ -312,6 +341,7 @@ impl Consumers {
         reason: CloseReason,
     ) -> Option<Mode> {
         let Subscriber { mut pump, terms, .. } = self.all.remove(&number)?;
+        self.timeouts.remove(&number);
         if let Mode::Consuming(tag) = &terms.mode {
             self.by_tag.remove(tag);
         } else if self.fetchers.get(&terms.queue) == Some(&number) {

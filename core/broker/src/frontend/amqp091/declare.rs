@@ -1,13 +1,14 @@
 //! The methods of the classes `exchange` and `queue`.
 
 use super::shared::Shared;
-use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, arguments, refuse, shown};
+use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, shown};
 use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::Error;
 use crate::links::Broker;
 use crate::mail::{Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, QueueAction};
+use crate::topology::arguments;
 use packhorse_amqp091::{Method, Table};
-use packhorse_model::QueueName;
+use packhorse_model::{QueueName, split_host};
 
 #[derive(Default)]
 pub(super) struct Declarer {
@@ -19,47 +20,31 @@ pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
     format!("amq.{kind}-{:032x}", u128::from_be_bytes(broker.nonce()))
 }
 
-/// As in RabbitMQ, line ends are no part of a name.
-fn plain(name: &str) -> String {
-    name.replace(['\r', '\n'], "")
-}
-
-fn binding(source: &str, destination: &str, to_exchange: bool, key: &str, arguments: Table<'_>) -> ExchangeBinding {
-    let mut entries = Vec::from_iter(arguments.iter());
-    entries.sort_by_key(|(name, _)| *name);
-    ExchangeBinding {
-        source: plain(source),
-        to_exchange,
-        destination: plain(destination),
-        key: key.into(),
-        arguments: Table::encode(entries).into(),
-    }
-}
-
 impl Declarer {
-    pub(super) fn queue(&self, name: &str) -> Result<QueueName, Stop> {
+    pub(super) fn queue(&self, shared: &Shared, name: &str) -> Result<QueueName, Stop> {
         match &self.latest {
-            _ if !name.is_empty() => Ok(QueueName::new(&plain(name)).map_err(Error::from)?),
+            _ if !name.is_empty() => Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?),
             Some(latest) => Ok(latest.clone()),
             None => refuse(NOT_FOUND, "no previously declared queue"),
         }
     }
 
-    fn queue_binding(
+    fn binding(
         &self,
-        queue: &str,
-        exchange: &str,
-        key: &str,
-        arguments: Table<'_>,
+        shared: &Shared,
+        [source, to, key]: [&str; 3],
+        to_exchange: bool,
+        table: Table<'_>,
     ) -> Result<ExchangeBinding, Stop> {
-        let name = self.queue(queue)?;
-        Ok(binding(
-            exchange,
-            name.as_str(),
-            false,
-            if queue.is_empty() && key.is_empty() { name.as_str() } else { key },
-            arguments,
-        ))
+        let destination = if to_exchange { shared.qualify(to)? } else { self.queue(shared, to)?.to_string() };
+        let key = if to.is_empty() && key.is_empty() { split_host(&destination).1 } else { key }.into();
+        Ok(ExchangeBinding {
+            source: shared.qualify(source)?,
+            to_exchange,
+            destination,
+            key,
+            arguments: arguments::canonical(table),
+        })
     }
 
     /// Returns the reply, if the client wants one.
@@ -72,30 +57,32 @@ impl Declarer {
         use ExchangeChange::{Bind, Declare, Delete, Inspect, Unbind};
         let (change, no_wait, reply) = match method {
             Method::ExchangeDeclare { exchange, passive: true, no_wait, .. } => {
-                (Inspect(plain(exchange)), no_wait, Method::ExchangeDeclareOk)
+                (Inspect(shared.qualify(exchange)?), no_wait, Method::ExchangeDeclareOk)
             }
-            Method::ExchangeDeclare { exchange, kind, durable, auto_delete, internal, no_wait, arguments, .. } => (
-                Declare(
-                    plain(exchange),
-                    Exchange { durable, auto_delete, internal, ..arguments::exchange(kind, arguments)? },
-                ),
-                no_wait,
-                Method::ExchangeDeclareOk,
-            ),
+            Method::ExchangeDeclare { exchange, kind, durable, auto_delete, internal, no_wait, arguments, .. } => {
+                let new = arguments::exchange(kind, arguments)?;
+                let alternate = new.alternate.as_deref().map(|name| shared.qualify(name)).transpose()?;
+                let new = Exchange { durable, auto_delete, internal, alternate, ..new };
+                (Declare(shared.qualify(exchange)?, new), no_wait, Method::ExchangeDeclareOk)
+            }
             Method::ExchangeDelete { exchange, if_unused, no_wait } => {
-                (Delete { name: plain(exchange), if_unused }, no_wait, Method::ExchangeDeleteOk)
+                (Delete { name: shared.qualify(exchange)?, if_unused }, no_wait, Method::ExchangeDeleteOk)
             }
-            Method::ExchangeBind { destination, source, key, no_wait, arguments } => {
-                (Bind(binding(source, destination, true, key, arguments)), no_wait, Method::ExchangeBindOk)
-            }
-            Method::ExchangeUnbind { destination, source, key, no_wait, arguments } => {
-                (Unbind(binding(source, destination, true, key, arguments)), no_wait, Method::ExchangeUnbindOk)
-            }
+            Method::ExchangeBind { destination, source, key, no_wait, arguments } => (
+                Bind(self.binding(shared, [source, destination, key], true, arguments)?),
+                no_wait,
+                Method::ExchangeBindOk,
+            ),
+            Method::ExchangeUnbind { destination, source, key, no_wait, arguments } => (
+                Unbind(self.binding(shared, [source, destination, key], true, arguments)?),
+                no_wait,
+                Method::ExchangeUnbindOk,
+            ),
             Method::QueueBind { queue, exchange, key, no_wait, arguments } => {
-                (Bind(self.queue_binding(queue, exchange, key, arguments)?), no_wait, Method::QueueBindOk)
+                (Bind(self.binding(shared, [exchange, queue, key], false, arguments)?), no_wait, Method::QueueBindOk)
             }
             Method::QueueUnbind { queue, exchange, key, arguments } => {
-                (Unbind(self.queue_binding(queue, exchange, key, arguments)?), false, Method::QueueUnbindOk)
+                (Unbind(self.binding(shared, [exchange, queue, key], false, arguments)?), false, Method::QueueUnbindOk)
             }
             _ => return self.run_on_queue(broker, shared, method),
         };
@@ -116,12 +103,17 @@ impl Declarer {
             Method::QueueDeclare { queue, passive, durable, exclusive, auto_delete, no_wait, arguments } => {
                 shared.synchronize(broker)?;
                 let is_new = queue.is_empty() && !passive && shared.census.is_none();
-                let name = if is_new { self.queue(&generated_name(broker, "gen"))? } else { self.queue(queue)? };
+                let name = if is_new {
+                    self.queue(shared, &generated_name(broker, "gen"))?
+                } else {
+                    self.queue(shared, queue)?
+                };
                 let (name, env) = (&*self.latest.insert(name), broker.env());
+                let local = split_host(name.as_str()).1;
                 let action = if passive {
                     QueueAction::Inspect
-                } else if plain(queue).starts_with("amq.") && !queue.starts_with("amq.gen-") {
-                    return refuse(ACCESS_REFUSED, format!("queue name '{name}' contains reserved prefix 'amq.*'"));
+                } else if local.starts_with("amq.") && !local.starts_with("amq.gen-") {
+                    return refuse(ACCESS_REFUSED, format!("queue name '{local}' contains reserved prefix 'amq.*'"));
                 } else {
                     let (arguments, settings) = arguments::queue(name, arguments)?;
                     let owner =
@@ -136,20 +128,21 @@ impl Declarer {
                 (
                     no_wait,
                     Method::QueueDeclareOk {
-                        queue: name.as_str(),
+                        queue: local,
                         messages: shown(census.messages),
                         consumers: shown(census.consumers),
                     },
                 )
             }
             Method::QueuePurge { queue, no_wait } => {
-                let census = shared.declare(broker, Declaration::Queue(self.queue(queue)?, QueueAction::Purge))?;
+                let census =
+                    shared.declare(broker, Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge))?;
                 (no_wait, Method::QueuePurgeOk { messages: shown(census.messages) })
             }
             Method::QueueDelete { queue, if_unused, if_empty, no_wait } => {
                 let census = shared.declare(
                     broker,
-                    Declaration::Queue(self.queue(queue)?, QueueAction::Delete { if_unused, if_empty }),
+                    Declaration::Queue(self.queue(shared, queue)?, QueueAction::Delete { if_unused, if_empty }),
                 )?;
                 (no_wait, Method::QueueDeleteOk { messages: shown(census.messages) })
             }

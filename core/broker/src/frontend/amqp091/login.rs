@@ -113,7 +113,8 @@ impl Login {
                 self.max_channel = if channel_max == 0 { limit } else { channel_max.min(limit) };
                 (self.stage, self.heartbeat_ms) = (Stage::Tuned, u64::from(heartbeat) * 1000);
             }
-            (Stage::Tuned, Method::Open { virtual_host: "/", .. }) => {
+            (Stage::Tuned, Method::Open { virtual_host, .. }) => {
+                shared.enter_host(broker, virtual_host)?;
                 shared.session.admit(broker, XaMode::Explicit).or_else(|error| refuse(NOT_ALLOWED, error.text))?;
                 // RabbitMQ notices silence after two to three intervals, and clients that block rely on that.
                 shared.session.start_heartbeats(
@@ -126,12 +127,6 @@ impl Login {
                 );
                 shared.write(0, Method::OpenOk);
                 return Ok(true);
-            }
-            (Stage::Tuned, Method::Open { virtual_host, .. }) => {
-                return refuse(
-                    NOT_ALLOWED,
-                    format!("vhost {} not found; only the virtual host / is supported", virtual_host.escape_debug()),
-                );
             }
             _ => return refuse(COMMAND_INVALID, "the method is out of place in the handshake"),
         }

@@ -3,7 +3,6 @@
 //! A connection's frames run in order. One that needs a login, a link, a transaction or a declaration stays in the input,
 //! and runs again when that is there. Durability and full queues only delay a confirm.
 
-mod arguments;
 mod channel;
 mod connection;
 mod consumers;

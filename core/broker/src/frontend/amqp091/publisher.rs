@@ -9,7 +9,7 @@ use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published};
 use crate::mail::{Answer, CloseReason, Pacing, Payload, TxnHandle};
 use crate::session::{Body, Link, Message};
 use packhorse_amqp091::{Frame, Method, Properties};
-use packhorse_model::{Identity, QueueName};
+use packhorse_model::{Identity, QueueName, split_host};
 
 /// The ids of `basic.publish`.
 pub(super) const PUBLISH: (u16, u16) = (60, 40);
@@ -95,6 +95,9 @@ impl Publisher {
             };
             self.relay = Some(relay);
         }
+        if !split_host(exchange).0.is_empty() {
+            shared.qualify(exchange)?;
+        }
         exchange.clone_into(&mut self.exchange);
         key.clone_into(&mut self.key);
         self.expects = Expects::Header { is_mandatory };
@@ -170,13 +173,17 @@ impl Publisher {
         broker
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
-        let (fate, delay_ms) =
-            match relay.address_exchange(broker, envelope, properties.headers.unwrap_or_default(), &[]) {
-                Ok(routing) if routing.copies > 0 => (Fate::Stored(routing.copies), routing.delay_ms),
-                Ok(_) => (if is_mandatory { Fate::Returned } else { Fate::Dropped }, 0),
-                Err(error) if error.kind == ErrorKind::NotJoined => (Fate::Refused(error.into()), 0),
-                Err(error) => return Err(error.into()),
-            };
+        let (fate, delay_ms) = match relay.address_exchange(
+            broker,
+            (&shared.session.peer.host_prefix, envelope),
+            properties.headers.unwrap_or_default(),
+            &[],
+        ) {
+            Ok(routing) if routing.copies > 0 => (Fate::Stored(routing.copies), routing.delay_ms),
+            Ok(_) => (if is_mandatory { Fate::Returned } else { Fate::Dropped }, 0),
+            Err(error) if error.kind == ErrorKind::NotJoined => (Fate::Refused(error.into()), 0),
+            Err(error) => return Err(error.into()),
+        };
         let user = shared.session.peer.user.user().filter(|_| broker.env().populates_user_id);
         let stored = Properties { user_id: user.map(|name| name.as_bytes()).or(properties.user_id), ..properties };
         let incoming = Incoming { envelope, properties: stored, length, delay_ms, broker_ms: broker.env().broker_ms };

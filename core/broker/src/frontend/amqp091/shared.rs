@@ -1,6 +1,6 @@
 //! What all channels of a connection use: its session, its output, and the progress of the running frame.
 
-use super::{RESOURCE_ERROR, Stop, refuse};
+use super::{ACCESS_REFUSED, RESOURCE_ERROR, Stop, refuse};
 use crate::content::amqp091::Buffers;
 use crate::error::{Error, Throttle};
 use crate::io::Level;
@@ -8,7 +8,7 @@ use crate::links::{Broker, LinkSpec, Operation};
 use crate::mail::{Census, CloseReason, Declaration, LinkRef, Receipt};
 use crate::session::{Link, Output, Session};
 use packhorse_amqp091::{Frame, Method};
-use packhorse_model::QueueName;
+use packhorse_model::{QueueName, host_prefix, split_host};
 use std::collections::VecDeque;
 
 /// What the broker proposes, as RabbitMQ does.
@@ -45,6 +45,9 @@ pub(crate) struct Shared {
     pub(super) streaming: Option<LinkRef>,
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,
+    has_entered: bool,
+    /// The monotonic time at which the first consumer with a timeout is examined.
+    pub(super) timeouts_ms: Option<u64>,
     /// The bytes of replies that were added to a full output, and those of the copies that this turn has published.
     pub(super) excess_bytes: usize,
     pub(super) copied_bytes: usize,
@@ -71,6 +74,8 @@ impl Shared {
             streaming: None,
             turns: VecDeque::new(),
             has_exclusive_queues: false,
+            has_entered: false,
+            timeouts_ms: None,
             excess_bytes: 0,
             copied_bytes: 0,
             wants_cancel: false,
@@ -112,6 +117,31 @@ impl Shared {
         self.synchronize(broker)?;
         let answers = self.ask(broker, Operation::Declare(request.into()))?;
         self.retry_after(Wait::Answers(answers))
+    }
+
+    pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {
+        (self.session.peer.host_prefix, self.has_entered) = (host_prefix(host).into(), true);
+        self.declare(broker, Declaration::Enter(host_prefix(host))).map(drop)
+    }
+
+    pub(super) fn leave_host(&mut self, broker: &mut Broker<'_>) {
+        if std::mem::take(&mut self.has_entered) {
+            let request = Declaration::Leave(self.session.peer.host_prefix.to_string());
+            drop(self.ask(broker, Operation::Declare(request.into())));
+        }
+    }
+
+    /// Returns the full name for one that the client uses. As in RabbitMQ, line ends are no part of it.
+    pub(super) fn qualify(&self, name: &str) -> Result<String, Stop> {
+        let prefix = &*self.session.peer.host_prefix;
+        let full = [prefix, &name.replace(['\r', '\n'], "")].concat();
+        if split_host(&full).0 != prefix {
+            return refuse(
+                ACCESS_REFUSED,
+                format!("the name '{}' belongs to another virtual host", full.escape_debug()),
+            );
+        }
+        Ok(full)
     }
 
     /// Deletes the connection's exclusive queues. Returns how many answers follow.

@@ -10,7 +10,7 @@ use crate::mail::{Answer, LinkRef};
 use crate::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
 use packhorse_amqp091::{Frame, Method};
-use packhorse_model::QueueName;
+use packhorse_model::{QueueName, split_host};
 use std::collections::VecDeque;
 
 /// The limit on unacknowledged messages when the client sets none.
@@ -46,7 +46,7 @@ pub(super) struct Sent {
 pub(super) struct Ledger {
     /// In the order of their tags.
     pub(super) unacked: VecDeque<Sent>,
-    last_tag: u64,
+    pub(super) last_tag: u64,
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
     pub(super) global_prefetch: u32,
@@ -132,7 +132,7 @@ impl Writer<'_> {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
         };
-        let (from, properties) = describe(&message, terms.queue.as_str(), self.buffers);
+        let (from, properties) = describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
         let (tag, redelivered, exchange, key) =
             (self.ledger.last_tag + 1, about.deliveries > 0, from.exchange, from.key);
         let method = match terms.mode {

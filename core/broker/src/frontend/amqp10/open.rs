@@ -25,7 +25,9 @@ impl Connection {
             exclusivity,
         });
         // A refusal of the user takes precedence over that of an invalid policy.
-        let admitted = self.session.admit_client(broker, introduction.unwrap_or_default());
+        let admitted =
+            crate::links::check_no_virtual_host(broker, open.hostname.and_then(|it| it.strip_prefix("vhost:")))
+                .and_then(|()| self.session.admit_client(broker, introduction.unwrap_or_default()));
         if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
             self.refuse_open(broker, &why);
         } else if is_tunnel && matches!(self.session.peer.user, crate::mail::Principal::External(_)) {

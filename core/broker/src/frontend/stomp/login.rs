@@ -4,7 +4,7 @@ use super::Connection;
 use super::connection::Phase;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
-use crate::links::{Broker, XaMode};
+use crate::links::{Broker, XaMode, check_no_virtual_host};
 use crate::mail::{CloseReason, Exclusivity};
 use crate::session::{Credentials, Intervals, LoginStep, Notice, clip};
 use packhorse_stomp::{HEART_BEAT, HeartBeat, Version, guess_unescaped};
@@ -59,6 +59,7 @@ impl Connection {
                 return Err(Error::new(error.kind, "authentication failed; the broker's log has the reason"));
             }
         }
+        check_no_virtual_host(broker, self.frame.get("host"))?;
         self.handshake.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
         let written = self.frame.identifier("client-id")?.map(str::trim).filter(|text| !text.is_empty());
         let unescaped = written.filter(|id| !broker.has_durable_subscriptions(id)).and_then(guess_unescaped);

@@ -3,20 +3,24 @@
 //! The tasks for one name run one at a time, so that a declaration never confirms a queue that is about to be deleted. A
 //! task asks every node for its [`Census`], because messages and consumers can be anywhere.
 
+use super::host_connections::HostConnections;
 use super::leases::Leases;
 use super::{DECLARATION_COMMANDS, DECLARATION_LINK};
-use crate::command::{Command, RefusalKind, Reply};
+use crate::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::{
     AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue, ExchangeChange, Kind, LinkRef,
-    LinksMail, Principal, QueueAction, REGISTRY, Receipt, Service, ServiceEvent,
+    LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester, Service, ServiceEvent,
 };
 use crate::storage::Due;
-use crate::topology::{ExchangeEditor, Waiter, check_equivalent, missing};
+use crate::topology::arguments::CONSUMER_TIMEOUT;
+use crate::topology::{ExchangeEditor, Waiter, check_equivalent, located, missing};
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, is_system_queue};
+use packhorse_model::{
+    Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, is_system_queue, split_host,
+};
 
 /// A node first connects to the others, because they may have messages of its exclusive queues.
 const START_DELAY_MS: u64 = 3_000;
@@ -28,7 +32,7 @@ struct Task {
     name: QueueName,
     action: QueueAction,
     /// `None` for the broker's own tasks.
-    client: Option<LinkRef>,
+    client: Option<Requester>,
     user: Principal,
     census: Census,
     call: Call,
@@ -59,6 +63,7 @@ enum Step {
 #[derive(Default)]
 pub(super) struct Declarations {
     pub(super) leases: Leases,
+    pub(super) connections: HostConnections,
     tasks: SortedMap<u64, Task>,
     /// The first task of each name is running.
     order: SortedSet<(QueueName, u64)>,
@@ -76,13 +81,15 @@ fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
     (id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str())).then_some(id)
 }
 
-fn answer(broker: &mut Broker<'_>, link: LinkRef, result: Result<Census, Error>, may_have_changed: bool) {
-    let mail = Body::Links(LinksMail::Declared(link, result.into()));
-    if may_have_changed {
-        broker.cx.when_defined(Due::mail(link.shard, mail))
-    } else {
-        broker.cx.outbox.send(link.shard, mail)
-    }
+fn answer(broker: &mut Broker<'_>, to: Requester, result: Result<Census, Error>, may_have_changed: bool) {
+    let (shard, mail) = match to {
+        Requester::Link(link) => (link.shard, Body::Links(LinksMail::Declared(link, result.into()))),
+        Requester::Command(id) => {
+            let done = |_| Reply::Topics(TopicReply::Routing(RoutingReply::Done));
+            (REGISTRY, CommandStep::Reply(result.map_or_else(|error| Reply::Refused(error.into()), done)).of(id))
+        }
+    };
+    if may_have_changed { broker.cx.when_defined(Due::mail(shard, mail)) } else { broker.cx.outbox.send(shard, mail) }
 }
 
 impl Task {
@@ -115,9 +122,9 @@ impl Task {
             });
         }
         editor(broker).authorize_any(&self.user, name)?;
-        self.client
-            .filter(|_| queue.is_some())
-            .map_or(Ok(()), |link| broker.addresses().check_not_exclusive(link, name))?;
+        if let (Some(Requester::Link(link)), Some(_)) = (self.client, queue) {
+            broker.addresses().check_not_exclusive(link, name)?;
+        }
         let authorize = |right| broker.cx.access.authorize(&self.user, right, name);
         match (&self.action, queue) {
             (QueueAction::Declare(new, own), None) => return self.create(broker, id, new, own),
@@ -150,11 +157,9 @@ impl Task {
         }
         if let Some((exchange, key)) = new.dead_letter_route() {
             broker.cx.access.authorize(user, Right::Receive, name)?;
-            broker.cx.access.authorize(
-                user,
-                Right::Send,
-                if exchange.is_empty() { key.unwrap_or(name) } else { exchange },
-            )?;
+            let (prefix, local) = split_host(name);
+            let target = if exchange.is_empty() { key.unwrap_or(local) } else { exchange };
+            broker.cx.access.authorize(user, Right::Send, &[prefix, target].concat())?;
         }
         let waiter = Waiter::Receipt(Receipt { link: DECLARATION_LINK, tag: id });
         if broker.topology.declare(broker.cx, user, self.name.clone(), own.clone(), waiter)? {
@@ -170,7 +175,7 @@ impl Task {
 
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
         let Census { depth, consumers, is_recent, .. } = self.census;
-        let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue '{}' in vhost '/' {why}", self.name)));
+        let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue {} {why}", located(self.name.as_str()))));
         Ok(match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
             // An unreachable node follows the catalog later, or restores the queue if it has messages.
@@ -203,12 +208,13 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
     check_equivalent("queue", name, "auto_delete", both.map(|it| Some(it.auto_delete)))?;
     both.iter()
         .flat_map(|it| &it.arguments)
+        .filter(|(key, _)| key.starts_with("x-") && key != CONSUMER_TIMEOUT)
         .try_for_each(|(key, _)| check_equivalent("queue", name, key, both.map(|it| it.argument(key))))
 }
 
 impl Declarations {
     pub(super) fn len(&self) -> usize {
-        self.tasks.len() + self.changes.len()
+        self.tasks.len() + self.changes.len() + self.connections.len()
     }
 
     pub(super) fn on_recovered(&mut self, broker: &mut Broker<'_>) {
@@ -231,22 +237,40 @@ impl Declarations {
         }
     }
 
+    pub(super) fn on_action(
+        &mut self,
+        broker: &mut Broker<'_>,
+        from: Requester,
+        user: Principal,
+        name: QueueName,
+        action: QueueAction,
+    ) {
+        if let QueueAction::Declare(..) = action {
+            self.add(broker, Task::new(name.clone(), QueueAction::Release(None)));
+        }
+        let declared = broker.topology.exchanges().queues().get(name.as_str());
+        let timeout_ms = declared.and_then(|it| it.effective(CONSUMER_TIMEOUT)?.parse().ok());
+        let census = Census { timeout_ms, ..Census::default() };
+        self.add(broker, Task { client: Some(from), user, census, ..Task::new(name, action) })
+    }
+
     pub(super) fn on_request(&mut self, broker: &mut Broker<'_>, link: LinkRef, user: Principal, request: Declaration) {
+        let from = Requester::Link(link);
         match request {
-            Declaration::Queue(name, action) => {
-                if let QueueAction::Declare(..) = action {
-                    self.add(broker, Task::new(name.clone(), QueueAction::Release(None)));
-                }
-                self.add(broker, Task { client: Some(link), user, ..Task::new(name, action) })
+            Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
+            Declaration::Enter(prefix) => {
+                let result = self.connections.enter(broker, link, &user, prefix);
+                answer(broker, from, result.map(|()| Census::default()), false);
             }
+            Declaration::Leave(prefix) => self.connections.leave(link, &prefix),
             Declaration::Release => {
                 let declaring =
-                    self.tasks.values().filter(|task| task.client == Some(link)).map(|task| task.name.clone());
+                    self.tasks.values().filter(|task| task.client == Some(from)).map(|task| task.name.clone());
                 let owned = broker.topology.exchanges().owned_by(link.connection.0).flat_map(QueueName::new);
                 for name in Vec::from_iter(owned.chain(declaring)) {
                     self.add(broker, Task::new(name, QueueAction::Release(Some(link.connection.0))));
                 }
-                answer(broker, link, Ok(Census::default()), true);
+                answer(broker, from, Ok(Census::default()), true);
             }
             Declaration::Exchange(change) => {
                 let is_free = match &change {
@@ -256,7 +280,7 @@ impl Declarations {
                     _ => Ok(()),
                 };
                 let result = is_free.and_then(|()| editor(broker).change(&user, change));
-                answer(broker, link, result.map(|()| Census::default()), true);
+                answer(broker, from, result.map(|()| Census::default()), true);
             }
         }
     }
@@ -305,10 +329,10 @@ impl Declarations {
                 }
                 Ok(Step::Done) | Err(_) => {}
             }
-            if let Some(link) = task.client {
+            if let Some(client) = task.client {
                 answer(
                     broker,
-                    link,
+                    client,
                     step.map(|_| task.census),
                     matches!(task.action, QueueAction::Declare(..) | QueueAction::Delete { .. }),
                 );

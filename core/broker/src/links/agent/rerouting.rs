@@ -14,7 +14,7 @@ use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, Content, ContentFormat, DuplicateId, Head, HeadFlags, Identity, Outcome, QueueId, QueueName,
-    REROUTING_QUEUE, Reason, SortedMap,
+    REROUTING_QUEUE, Reason, SortedMap, split_host,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
@@ -220,11 +220,13 @@ impl Rerouter {
         let is_routine = !matches!(reason, Reason::BrokerCrash | Reason::Refused)
             && history.is_some_and(|it| !it.detail.starts_with(UNCONVERTIBLE));
         let declared = broker.topology.exchanges().queues().get(queue).filter(|_| is_routine).cloned();
+        let (prefix, queue) = split_host(queue);
         let (head, mut buffers, producer) = (letter.head, Buffers::default(), &mut self.sender.producer);
         let message @ (mut to, properties) = describe(&Outgoing::fields(&head, &start), queue, &mut buffers);
         // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
-        let mut fallback =
-            Some(Addressee::Several(vec![Address::Queue(QueueName::new(&broker.cx.config.dead_letter_queue)?)]));
+        let mut fallback = Some(Addressee::Several(vec![Address::Queue(QueueName::new(
+            &[prefix, &broker.cx.config.dead_letter_queue].concat(),
+        )?)]));
         let route = declared.as_ref().and_then(|it| it.dead_letter_route());
         to = route.map_or(to, |(exchange, key)| Envelope { exchange, key: key.unwrap_or(to.key) });
         let death = Death { queue, reason, message, wall_ms: broker.cx.wall_ms() };
@@ -236,7 +238,12 @@ impl Rerouter {
             broker.cx.record_unrouted(queue, "there is no dead-letter exchange for the queue");
             fallback = Some(Addressee::Routed(Vec::new()));
         } else if let Some(creator) = creator.filter(|it| {
-            to.exchange.is_empty() || broker.cx.access.authorize(it, packhorse_access::Right::Send, to.exchange).is_ok()
+            to.exchange.is_empty()
+                || broker
+                    .cx
+                    .access
+                    .authorize(it, packhorse_access::Right::Send, &[prefix, to.exchange].concat())
+                    .is_ok()
         }) {
             let mut buffers = Buffers::default();
             let headers =
@@ -247,7 +254,7 @@ impl Rerouter {
             );
             avoided.extend((reason != Reason::Rejected).then_some(queue));
             producer.user = if to.exchange.is_empty() { creator } else { Principal::System };
-            match producer.address_exchange(broker, to, headers, &avoided) {
+            match producer.address_exchange(broker, (prefix, to), headers, &avoided) {
                 Ok(routing) if routing.copies > 0 => fallback = None,
                 Err(error) if error.kind == ErrorKind::NotJoined => return Err(error),
                 _ => {}

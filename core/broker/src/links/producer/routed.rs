@@ -11,10 +11,10 @@ use crate::error::{Error, ErrorKind};
 use crate::links::relay::{Addressee, Recipient, Relay};
 use crate::links::{Addresses, Broker, LARGE_FROM_BYTES, TxnWork};
 use crate::mail::{LinkRef, Pacing, Payload, Principal};
-use crate::topology::{Route, Search, exchange_address, missing};
+use crate::topology::{Route, Search, exchange_address, located, missing};
 use packhorse_access::Right;
 use packhorse_amqp091::{Table, Value};
-use packhorse_model::{Address, Identity, QueueKind, QueueName, Temporary, is_system_queue};
+use packhorse_model::{Address, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host};
 
 /// The most that the copies of one message add to a batch outside a transaction.
 const MAX_FAN_OUT_BYTES: u64 = 64 << 20;
@@ -26,6 +26,16 @@ const MAX_KEYS: usize = 1024;
 pub(crate) struct Routing {
     pub(crate) copies: usize,
     pub(crate) delay_ms: u64,
+}
+
+/// Returns the full name for a name in the virtual host with this prefix.
+fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
+    if prefix.is_empty() {
+        return name;
+    }
+    prefix.clone_into(buffer);
+    buffer.push_str(name);
+    buffer
 }
 
 impl Addresses<'_> {
@@ -44,14 +54,14 @@ impl Addresses<'_> {
 
     /// The default exchange needs a right on each queue instead.
     fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
-        if name.is_empty() || *user == Principal::System {
+        if split_host(name).1.is_empty() || *user == Principal::System {
             return Ok(());
         }
         self.cx.access.authorize(user, Right::Send, name)?;
         if self.topology.exchanges().all().get(name).ok_or_else(|| missing("exchange", name))?.internal {
             return Err(Error::new(
                 ErrorKind::Unauthorized,
-                format!("cannot publish to internal exchange '{name}' in vhost '/'"),
+                format!("cannot publish to internal exchange {}", located(name)),
             ));
         }
         Ok(())
@@ -62,7 +72,7 @@ impl Addresses<'_> {
         if self.topology.exchanges().queues().get(queue).and_then(|it| it.owner).is_some_and(|owner| owner != asker) {
             return Err(Error::new(
                 ErrorKind::Locked,
-                format!("cannot obtain exclusive access to locked queue '{queue}' in vhost '/'"),
+                format!("cannot obtain exclusive access to locked queue {}", located(queue)),
             ));
         }
         Ok(())
@@ -75,7 +85,9 @@ impl Addresses<'_> {
 
     /// Returns the queues that a message can reach, whatever its headers are.
     pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
-        let mut names = Vec::from_iter(QueueName::new(key).ok().filter(|_| exchange.is_empty()));
+        let mut names = Vec::from_iter(
+            QueueName::new(&[exchange, key].concat()).ok().filter(|_| split_host(exchange).1.is_empty()),
+        );
         self.topology
             .exchanges()
             .route(exchange, &[key], None, &mut Search::default(), |name| names.extend(QueueName::new(name)));
@@ -85,16 +97,18 @@ impl Addresses<'_> {
 
 impl Producer {
     /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts it if it has none.
+    /// All names are those within the virtual host with `prefix`.
     pub(crate) fn address_exchange(
         &mut self,
         broker: &mut Broker<'_>,
-        to: Envelope<'_>,
+        (prefix, to): (&str, Envelope<'_>),
         headers: Table<'_>,
         avoided: &[&str],
     ) -> Result<Routing, Error> {
-        let (addresses, Relay { next, search, routes, .. }) =
+        let (addresses, Relay { next, search, routes, full_name, .. }) =
             (broker.addresses(), &mut **self.relay.as_mut().expect("the producer is a relay"));
-        addresses.check_exchange(&self.user, to.exchange)?;
+        let exchange = qualify(prefix, to.exchange, full_name);
+        addresses.check_exchange(&self.user, exchange)?;
         let lists = headers.iter().filter(|(name, _)| matches!(*name, "CC" | "BCC"));
         let mut all = Vec::from_iter(lists.flat_map(|(_, list)| list.items()).filter_map(Value::as_text));
         if all.len() >= MAX_KEYS {
@@ -106,17 +120,22 @@ impl Producer {
         all.extend((!all.is_empty()).then_some(to.key));
         let (keys, mut delays) = (if all.is_empty() { &[to.key] } else { &all[..] }, false);
         routes.clear();
-        let mut add = |queue: &str| routes.extend(addresses.route_to(queue).filter(|_| !avoided.contains(&queue)));
+        let mut add = |queue: &str| {
+            let (own, local) = split_host(queue);
+            routes.extend(addresses.route_to(queue).filter(|_| own == prefix && !avoided.contains(&local)));
+        };
         if !to.exchange.is_empty() {
-            delays = addresses.topology.exchanges().route(to.exchange, keys, Some(headers), search, add);
+            delays = addresses.topology.exchanges().route(exchange, keys, Some(headers), search, add);
         } else if Temporary::parse(queue_of(to.key)).is_some() {
             match addresses.find_addressee(&self.user, queue_of(to.key), false) {
                 Err(Error { kind: ErrorKind::NotFound, .. }) => {}
                 found => return found.map(|found| *next = Some(found)).map(|()| Routing { copies: 1, delay_ms: 0 }),
             }
         } else {
-            keys.iter()
-                .try_for_each(|key| addresses.cx.access.authorize(&self.user, Right::Send, key).map(|()| add(key)))?;
+            for key in keys {
+                let queue = qualify(prefix, key, full_name);
+                addresses.cx.access.authorize(&self.user, Right::Send, queue).map(|()| add(queue))?;
+            }
         }
         routes.sort_unstable_by_key(|route| route.queue);
         routes.dedup_by_key(|route| route.queue);
@@ -124,7 +143,7 @@ impl Producer {
         if copies == 0 {
             // The agent keeps a dead letter that has no route.
             if self.link.connection != crate::mail::AGENT {
-                broker.cx.record_unrouted(to.exchange, "no queue matches at the exchange");
+                broker.cx.record_unrouted(qualify(prefix, to.exchange, full_name), "no queue matches at the exchange");
             }
             // A node that cannot be asked may know a queue or a binding for it.
             if broker.cx.network.cluster.is_some()
@@ -156,14 +175,15 @@ impl Producer {
         message: &mut Publish<'_>,
     ) -> Result<Addressee, Error> {
         let Addressee::Exchange(to) = to else { return Ok(to) };
-        let (to, mut buffers) = (Envelope { exchange: &to.0, key: &to.1 }, Buffers::default());
+        let (prefix, exchange) = split_host(&to.0);
+        let (to, mut buffers) = (Envelope { exchange, key: &to.1 }, Buffers::default());
         let headers = describe(&Outgoing::fields(&message.head, self.fields_of(message)), "", &mut buffers)
             .1
             .headers
             .unwrap_or_default()
             .0
             .to_vec();
-        let Routing { copies, delay_ms } = self.address_exchange(broker, to, Table(&headers), &[])?;
+        let Routing { copies, delay_ms } = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
         let routed = self.relay.as_mut().and_then(|relay| relay.next.take()).filter(|_| copies > 0);
         message.head.delay_by(delay_ms);
         let content =

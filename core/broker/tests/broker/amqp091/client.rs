@@ -20,6 +20,11 @@ impl Rabbit {
     }
 
     pub(crate) fn connect_as(world: &mut World, user: &str) -> Rabbit {
+        Rabbit::enter(world, user, "/", "")
+    }
+
+    #[track_caller]
+    pub(crate) fn enter(world: &mut World, user: &str, virtual_host: &str, expected: &str) -> Rabbit {
         let pipe = world.pipe(world.next_shard(), true);
         let mut client = Rabbit { pipe, headers: Vec::new(), reply_to: String::new(), key: String::new() };
         let (out, response) = (&mut world.pipes[pipe].to_broker, format!("\0{user}\0secret"));
@@ -34,11 +39,11 @@ impl Rabbit {
                 locale: "",
             },
             Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 },
-            Method::Open { virtual_host: "/", capabilities: "", insist: false },
+            Method::Open { virtual_host, capabilities: "", insist: false },
         ] {
             Frame::Method(method).encode(0, out);
         }
-        client.expect(world, "open", "");
+        client.expect(world, "open", expected);
         client
     }
 

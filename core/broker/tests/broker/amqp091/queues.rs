@@ -154,7 +154,24 @@ fn limits_count_only_the_bodies_of_ready_messages() {
             c.expect(world, "qos 2; consume q", "aaa bbb");
             c.expect(world, "send - q ccc ddd eee h=1; cancel q; ack 2 +multiple; count q", "2/0");
             world.restart();
-            Rabbit::connect(world).drain(world, "q", kept);
+            assert_eq!(Rabbit::connect(world).exchange(world, "consume q").replace('*', ""), kept);
         });
     }
+}
+
+#[test]
+fn a_consumer_that_does_not_acknowledge_in_time_loses_its_channel() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-consumer-timeout=3000; consume q", "");
+        for tag in 1..=3 {
+            c.expect(world, "send - q x", "x");
+            world.pass(2_900);
+            c.expect(world, &format!("ack {tag}"), "");
+        }
+        c.expect(world, "send - q y", "y");
+        world.pass(6_100);
+        c.expect(world, "", "406");
+        c.drain(world, "q", "*y");
+    });
 }

@@ -86,3 +86,19 @@ fn a_node_that_is_cut_off_confirms_no_unroutable_message() {
         c.expect(&mut mesh[A], "send amq.direct k x", "nack:2");
     });
 }
+
+#[test]
+fn a_virtual_host_spans_the_nodes() {
+    clusters(|mesh| {
+        mesh[A].command(0, crate::amqp091::virtual_hosts::put_host("v", None));
+        mesh.pass(1_000);
+        for (node, commands, expected) in
+            [(B, "queue q; bind amq.fanout q -", ""), (C, "send amq.fanout - x", ""), (A, "consume q", "x")]
+        {
+            let mut c = Rabbit::enter(&mut mesh[node], "guest", "v", "");
+            c.write(&mut mesh[node], commands);
+            mesh.pass(1_000);
+            c.expect(&mut mesh[node], "", expected);
+        }
+    });
+}

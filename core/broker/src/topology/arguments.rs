@@ -1,15 +1,15 @@
 //! The arguments of queues, exchanges and consumers. One that begins with `x-` takes effect or is refused by name.
 
-use super::{PRECONDITION_FAILED, Stop, refuse};
 use crate::content::amqp091::Incoming;
+use crate::error::{Error, ErrorKind};
 use crate::mail::{Exchange, ExchangeKind};
 use packhorse_amqp091::{Table, Value};
 use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
 use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;
 
-/// These tune RabbitMQ's storage, replication and supervision, and do not change what an application receives.
-const HINTS: [&str; 12] = [
+/// These tune RabbitMQ's storage and replication, and do not change what an application receives.
+const HINTS: [&str; 11] = [
     "x-queue-mode",
     "x-queue-version",
     "x-queue-master-locator",
@@ -20,9 +20,10 @@ const HINTS: [&str; 12] = [
     "x-max-in-memory-length",
     "x-max-in-memory-bytes",
     "x-dead-letter-strategy",
-    "x-consumer-timeout",
     "x-cancel-on-ha-failover",
 ];
+
+pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
 /// What a classic queue of RabbitMQ does by default, and how a quorum queue differs.
 const CLASSIC: [(&str, &str); 4] =
@@ -36,6 +37,17 @@ struct Argument<'a> {
     value: Value<'a>,
 }
 
+fn refuse<T>(text: String) -> Result<T, Error> {
+    Err(Error::new(ErrorKind::Invalid, text))
+}
+
+/// Encodes the arguments of a binding, so that equal ones have equal bytes.
+pub(crate) fn canonical(table: Table<'_>) -> bytes::Bytes {
+    let mut entries = Vec::from_iter(table.iter().map(|(name, it)| (name, it.as_integer().map_or(it, Value::I64))));
+    entries.sort_by_key(|(name, _)| *name);
+    Table::encode(entries).into()
+}
+
 fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
     let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-") && !HINTS.contains(&name);
     table.iter().filter(move |(name, value)| counts(name) && *value != Value::Void).map(move |(name, value)| Argument {
@@ -46,25 +58,22 @@ fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Arg
 }
 
 impl<'a> Argument<'a> {
-    fn invalid<T>(self, rule: &str) -> Result<T, Stop> {
+    fn invalid<T>(self, rule: &str) -> Result<T, Error> {
         let value = self.value.as_text().map_or_else(|| format!("{:?}", self.value), |text| format!("{text:?}"));
-        refuse(
-            PRECONDITION_FAILED,
-            format!("invalid arg '{}' for {}: {rule}, got {value:.60}", self.name.escape_debug(), self.owner),
-        )
+        refuse(format!("invalid arg '{}' for {}: {rule}, got {value:.60}", self.name.escape_debug(), self.owner))
     }
 
-    fn unsupported<T>(self) -> Result<T, Stop> {
+    fn unsupported<T>(self) -> Result<T, Error> {
         self.invalid("it is not supported")
     }
 
-    fn number(self, range: RangeInclusive<i64>) -> Result<i64, Stop> {
+    fn number(self, range: RangeInclusive<i64>) -> Result<i64, Error> {
         let number = self.value.as_integer().filter(|number| range.contains(number));
         number
             .map_or_else(|| self.invalid(&format!("must be an integer from {} to {}", range.start(), range.end())), Ok)
     }
 
-    fn text(self) -> Result<&'a str, Stop> {
+    fn text(self) -> Result<&'a str, Error> {
         self.value
             .as_text()
             .filter(|text| text.len() <= 255)
@@ -73,12 +82,11 @@ impl<'a> Argument<'a> {
 }
 
 /// Returns a queue's arguments as text, and the settings that they stand for.
-pub(super) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, String)>, PolicyPatch), Stop> {
+pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
     let is_quorum = table.get("x-queue-type") == Some("quorum".into());
-    let (owner, mut shown, mut settings) = (format!("queue '{name:.80}'"), SortedMap::new(), PolicyPatch::default());
-    let mut set = |setting, value: &dyn ToString| {
-        settings.set(setting, &value.to_string()).or_else(|why| refuse(PRECONDITION_FAILED, why))
-    };
+    let (owner, mut shown, mut settings) =
+        (format!("queue {:.120}", super::located(name.as_str())), SortedMap::new(), PolicyPatch::default());
+    let mut set = |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
     CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
     if table.iter().any(|(name, _)| name.starts_with("x-max-length")) {
         set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
@@ -93,7 +101,7 @@ pub(super) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
             ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
             ("x-message-ttl", _) if value.as_integer() == Some(0) => set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?,
             ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
-            ("x-expires", _) => _ = argument.number(1..=max_ms)?,
+            ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
             ("x-max-length", _) => set("max_messages", &argument.number(1..=i64::MAX)?)?,
             ("x-max-length-bytes", _) => set("max_bytes", &argument.number(1..=i64::MAX)?)?,
             ("x-max-priority", _) => argument
@@ -119,7 +127,7 @@ pub(super) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
     Ok((shown.into_iter().collect(), settings))
 }
 
-pub(super) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Stop> {
+pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
     let (delays, mut kind, mut alternate) = (kind == "x-delayed-message", kind, None);
     for argument in significant("an exchange", table) {
         match argument.name {
@@ -130,23 +138,21 @@ pub(super) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Stop> {
     }
     let Some(kind) = ExchangeKind::by_name(kind) else {
         let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
-        return refuse(
-            PRECONDITION_FAILED,
-            format!("unknown exchange type '{}': must be {known}", kind.escape_debug()),
-        );
+        return refuse(format!("unknown exchange type '{}': must be {known}", kind.escape_debug()));
     };
     Ok(Exchange { kind, delays, alternate, ..Exchange::default() })
 }
 
-pub(super) fn consumer_options(table: Table<'_>, is_exclusive: bool) -> Result<ConsumerOptions, Stop> {
-    let mut options = ConsumerOptions::default();
+/// Also returns the time that the consumer has for an acknowledgement, in milliseconds.
+pub(crate) fn consumer_options(table: Table<'_>, is_exclusive: bool) -> Result<(ConsumerOptions, Option<u64>), Error> {
+    let (mut options, mut timeout_ms) = (ConsumerOptions::default(), None);
     options.exclusive = is_exclusive;
     for argument in significant("a consumer", table) {
-        options.priority = if argument.name == "x-priority" {
-            argument.number(i32::MIN.into()..=i32::MAX.into())? as i32
-        } else {
-            argument.unsupported()?
-        };
+        match argument.name {
+            "x-priority" => options.priority = argument.number(i32::MIN.into()..=i32::MAX.into())? as i32,
+            CONSUMER_TIMEOUT => timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64),
+            _ => argument.unsupported()?,
+        }
     }
-    Ok(options)
+    Ok((options, timeout_ms))
 }

@@ -1,0 +1,49 @@
+//! The connections that this node has in each virtual host.
+
+use crate::error::{Error, ErrorKind};
+use crate::links::Broker;
+use crate::mail::{Answer, LinkRef, Principal};
+use packhorse_model::{SortedMap, SortedSet, host_of};
+
+/// By the prefix of the host.
+#[derive(Default)]
+pub(super) struct HostConnections(SortedMap<String, SortedSet<LinkRef>>);
+
+impl HostConnections {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn enter(
+        &mut self,
+        broker: &Broker<'_>,
+        link: LinkRef,
+        user: &Principal,
+        prefix: String,
+    ) -> Result<(), Error> {
+        broker.cx.access.authorize_host(user, &prefix)?;
+        if let Some(limit) = broker.topology.hosts().limits_for(broker.cx, &prefix)?.connections
+            && self.0.get(&prefix).map_or(0, SortedSet::len) >= limit as usize
+        {
+            let text = format!("access to vhost '{}' refused: connection limit ({limit}) is reached", host_of(&prefix));
+            return Err(Error::new(ErrorKind::Limit, text));
+        }
+        self.0.entry(prefix).or_default().insert(link);
+        Ok(())
+    }
+
+    pub(super) fn leave(&mut self, link: LinkRef, prefix: &str) {
+        if self.0.get_mut(prefix).is_some_and(|all| all.remove(&link) && all.is_empty()) {
+            self.0.remove(prefix);
+        }
+    }
+
+    pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
+        let error = Error::new(ErrorKind::Deleted, format!("vhost '{}' is deleted", host_of(prefix)));
+        self.0
+            .remove(prefix)
+            .into_iter()
+            .flatten()
+            .for_each(|link| broker.cx.outbox.answer(link, Answer::Ended(error.clone())));
+    }
+}
