@@ -3,6 +3,7 @@
 //! Such a client need not wait for any answer, so its commands run strictly in order: one that depends on the broker
 //! holds back those behind it. Only durability and full queues, which delay a receipt, never do that.
 
+mod exchanges;
 mod groups;
 mod links;
 mod receipts;
@@ -19,11 +20,14 @@ use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
-    Asker, Broker, ConsumerSpec, DirectoryEvent, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest,
+    Asker, Broker, ConsumerSpec, Control, DirectoryEvent, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest,
     TxnResponse,
 };
-use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle};
+use crate::mail::{
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle,
+};
 use bytes::Bytes;
+use exchanges::Unbound;
 use links::Producers;
 use packhorse_model::{Outcome, SortedMap};
 use packhorse_txn::Cause;
@@ -95,6 +99,8 @@ enum Wait {
     Open(LinkRef),
     /// The links of a subscription to several destinations.
     Group(u32),
+    /// A step towards a subscription to an exchange.
+    Declaration,
     /// The removal of a durable subscription.
     Removal(LinkRef),
     /// The message has not reached its queue: that is being created, or the message's file is being synced.
@@ -117,6 +123,8 @@ pub(crate) struct Channel<E> {
     pub(crate) producers: Producers,
     subscriptions: Subscriptions,
     groups: groups::Groups,
+    /// The latest subscription to an exchange.
+    unbound: Option<Box<Unbound>>,
     receipts: Receipts,
     /// The open transactions, by the client's names.
     transactions: SortedMap<Box<str>, TxnHandle>,
@@ -147,6 +155,7 @@ impl<E: Encoder> Channel<E> {
             producers: Producers::default(),
             subscriptions: Subscriptions::default(),
             groups: Default::default(),
+            unbound: None,
             receipts: Receipts::default(),
             transactions: SortedMap::new(),
             command: 1,
@@ -208,7 +217,12 @@ impl<E: Encoder> Channel<E> {
             Command::Subscribe { sources, spec, terms } => {
                 let link = self.next_link()?;
                 self.subscriptions.expect(terms, receipt.map_or(0, |_| self.command));
-                self.open(broker, link, Some(&sources.members[0].address), LinkSpec::Consumer(spec))?;
+                let address = &sources.members[0].address;
+                let Some((exchange, key)) = crate::topology::exchange_address(address) else {
+                    return self.open(broker, link, Some(address), LinkSpec::Consumer(spec)).and(Ok(true));
+                };
+                self.unbound = Some(Unbound::new(broker, link, exchange, key, spec)?.into());
+                self.check_link_limit(broker).and_then(|()| self.continue_binding(broker))?;
             }
             Command::Unsubscribe { subscriber, durable } => {
                 if let Some(subscriber) = subscriber {
@@ -244,6 +258,21 @@ impl<E: Encoder> Channel<E> {
             }
         }
         Ok(true)
+    }
+
+    fn declare(&self, broker: &mut Broker<'_>, request: Declaration) -> Result<(), Error> {
+        let peer = &self.session.peer;
+        broker.operate(Receipt { link: peer.origin, tag: 0 }, &peer.user, Operation::Declare(request.into())).map(drop)
+    }
+
+    fn continue_binding(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
+        let Some(unbound) = &mut self.unbound else { return Ok(()) };
+        if let Some(step) = unbound.steps.next() {
+            self.wait = Some(Wait::Declaration);
+            return self.declare(broker, step);
+        }
+        let (address, spec) = (format!("queue://{}", unbound.queue), LinkSpec::Consumer(unbound.spec.clone()));
+        self.next_link().and_then(|link| self.open(broker, link, Some(&address), spec))
     }
 
     fn next_link(&mut self) -> Result<LinkRef, Error> {
@@ -361,7 +390,16 @@ impl<E: Encoder> Channel<E> {
                 self.wait = None;
                 self.producers.add(producer, &mut self.temporaries);
             }
-            Event::ConsumerOpened(consumer) => self.add_subscriber(broker, consumer.into()),
+            Event::Declared(result) if self.wait == Some(Wait::Declaration) => {
+                return result.and_then(|_| self.continue_binding(broker));
+            }
+            Event::ConsumerOpened(mut consumer) => {
+                if self.unbound.is_some() {
+                    // Only such a consumer takes an auto-delete queue with it.
+                    consumer.control(broker, Control::SetRole(ConsumerRole::Shared));
+                }
+                self.add_subscriber(broker, consumer.into())
+            }
             Event::Directory(DirectoryEvent::Ordinary { name, is_topic: false, exists: true }) => {
                 self.extend_groups(broker, &name)
             }
@@ -495,6 +533,9 @@ impl<E: Encoder> Channel<E> {
         for producer in self.producers.relay.take().into_iter().chain(self.producers.owners.drain(..)) {
             let kept = self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
             assert!(kept.is_none(), "the link layer takes over a lost producer's backlog");
+        }
+        if self.unbound.is_some() && reason != CloseReason::Shutdown {
+            drop(self.declare(broker, Declaration::Release));
         }
         self.session.log_out(broker);
     }

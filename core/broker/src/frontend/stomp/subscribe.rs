@@ -7,6 +7,7 @@ use crate::error::{Error, ErrorKind};
 use crate::links::{AddressOptions, Broker, ConsumerSpec, TopicSpec};
 use crate::mail::{ClientKey, Subscription, SubscriptionKey};
 use crate::session::{AckId, AckMode, AckTarget, Command, Found, Member, Sources, SubscriberTarget, Terms, clip};
+use crate::topology::exchange_address;
 use packhorse_model::{Outcome, Pattern, QueueName, split_options};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
@@ -22,7 +23,7 @@ fn is_set(frame: &Frame, header: &str) -> bool {
 /// The wildcards in the queue of a virtual topic are part of its name.
 fn has_wildcards(target: Target<'_>) -> bool {
     target.name.split('.').any(|segment| matches!(segment, "*" | ">" | "#"))
-        && (target.is_topic || !target.name.contains(".VirtualTopic."))
+        && (target.is_topic || !target.name.contains(".VirtualTopic.") && exchange_address(target.name).is_none())
 }
 
 fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
@@ -109,6 +110,14 @@ impl Connection {
                 terms.destination
             );
             return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+        let mut lasting = ["durable", "persistent"].into_iter().filter(|header| is_set(&self.frame, header));
+        if let Some(header) = lasting.next().or(self.frame.get("x-queue-name").and(Some("x-queue-name")))
+            && exchange_address(target.name).is_some()
+        {
+            return Err(invalid(format!(
+                "{header} is not supported for an exchange; bind a queue, and subscribe to that"
+            )));
         }
         if key.is_some() && !target.is_topic {
             return Err(invalid(format!("only a topic can have a durable subscription, got \"{target}\"")));

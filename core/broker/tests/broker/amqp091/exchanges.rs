@@ -91,3 +91,18 @@ fn no_route_bypasses_a_permission() {
         ann.expect(world, "delete a.q", "");
     });
 }
+
+#[test]
+fn a_stomp_subscription_is_bound_while_it_lasts() {
+    each(|world| {
+        let (mut c, stomp) = (Rabbit::connect(world), world.stomp(""));
+        stomp.expect_refusal(world, "SUBSCRIBE id:0 destination:/exchange/none", "no exchange");
+        for end in ["UNSUBSCRIBE id:0", "DISCONNECT"] {
+            stomp.expect(world, "SUBSCRIBE id:0 destination:/exchange/amq.topic/k.* receipt:1", "RECEIPT 1");
+            c.expect(world, "send amq.topic k.1 x +mandatory; send amq.topic j y", "");
+            stomp.expect(world, "", "x");
+            stomp.expect(world, end, "");
+            c.expect(world, "send amq.topic k.1 z +mandatory", "returned:z");
+        }
+    });
+}

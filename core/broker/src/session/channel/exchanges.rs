@@ -1,0 +1,43 @@
+//! Subscriptions to exchanges. As in RabbitMQ, each has a queue that ends with it.
+
+use crate::error::Error;
+use crate::links::{Broker, ConsumerSpec};
+use crate::mail::{Declaration, DeclaredQueue, ExchangeBinding, ExchangeChange, LinkRef, QueueAction};
+use crate::topology::arguments;
+use packhorse_model::{QueueName, split_host};
+
+/// A subscription whose queue is not bound yet.
+pub(super) struct Unbound {
+    pub(super) steps: std::array::IntoIter<Declaration, 3>,
+    pub(super) queue: QueueName,
+    pub(super) spec: ConsumerSpec,
+}
+
+impl Unbound {
+    pub(super) fn new(
+        broker: &mut Broker<'_>,
+        origin: LinkRef,
+        source: String,
+        key: String,
+        spec: ConsumerSpec,
+    ) -> Result<Unbound, Error> {
+        let (prefix, nonce) = (split_host(&source).0, u128::from_be_bytes(broker.nonce()));
+        let queue = QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?;
+        let owner = Some((broker.env().id, (broker.env().incarnation, origin.connection.0)));
+        let declared = DeclaredQueue { auto_delete: true, owner, ..DeclaredQueue::default() };
+        let steps = [
+            Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
+            Declaration::Queue(
+                queue.clone(),
+                QueueAction::Declare(declared, arguments::queue(&queue, Default::default())?.1),
+            ),
+            Declaration::Exchange(ExchangeChange::Bind(ExchangeBinding {
+                source,
+                destination: queue.to_string(),
+                key,
+                ..Default::default()
+            })),
+        ];
+        Ok(Unbound { steps: steps.into_iter(), queue, spec })
+    }
+}
