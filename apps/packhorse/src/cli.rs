@@ -62,6 +62,9 @@ pub(crate) enum Verb {
     /// Manage the exchanges of AMQP 0-9-1 and their bindings
     #[command(subcommand)]
     Exchange(crate::exchange::ExchangeVerb),
+    /// Manage the virtual hosts of AMQP 0-9-1
+    #[command(subcommand)]
+    Vhost(crate::vhost::VhostVerb),
     /// List, create and delete rules that copy or redirect messages
     #[command(subcommand)]
     Forward(crate::forward::ForwardVerb),

@@ -2,11 +2,11 @@
 
 use crate::CommandResult;
 use crate::cli::Online;
-use crate::http::{Answer, Method, body, encode, request};
+use crate::http::{Answer, Method, body, encode, query, request, text};
 use crate::network::Paging;
 use crate::output::escape;
 use clap::{Args, Subcommand};
-use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage};
+use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route};
 
 const PATH: &str = "/api/v1/exchanges";
 
@@ -44,6 +44,17 @@ pub(crate) enum ExchangeVerb {
     Bind(Bound),
     /// Remove a binding
     Unbind(Bound),
+    /// Show which queues a message would reach
+    Explain {
+        #[command(flatten)]
+        exchange: Named,
+        /// Routing key of the message
+        #[arg(long, value_name = "KEY")]
+        routing_key: Option<String>,
+        /// A text header of the message; may be repeated
+        #[arg(long, value_name = "NAME=VALUE", value_parser = crate::import::assignment)]
+        header: Vec<(String, String)>,
+    },
 }
 
 #[derive(Args)]
@@ -86,7 +97,7 @@ impl Bound {
             destination,
             to_exchange: Some(to_exchange),
             key: routing_key,
-            arguments: Some(header.into_iter().collect()),
+            arguments: Some(header.into_iter().map(|(name, text)| (name, text.into())).collect()),
         };
         request(
             &online,
@@ -111,6 +122,7 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             let arguments = ExchangeArguments {
                 kind: Some(kind),
                 delayed: Some(delayed),
+                durable: None,
                 auto_delete: None,
                 internal: Some(internal),
                 alternate,
@@ -123,8 +135,9 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             &[],
             &["DESTINATION", "KIND", "KEY", "HEADERS"],
             |it| {
-                let headers =
-                    Vec::from_iter(it.arguments.iter().flatten().map(|(name, value)| format!("{name}={value}")));
+                let headers = Vec::from_iter(
+                    it.arguments.iter().flatten().map(|(name, value)| format!("{name}={}", text(value))),
+                );
                 cells![
                     it.destination,
                     if it.to_exchange == Some(true) { "exchange" } else { "queue" },
@@ -133,6 +146,20 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
                 ]
             },
         ),
+        ExchangeVerb::Explain { exchange: Named { name, online }, routing_key, header } => {
+            let headers = serde_json::Value::from_iter(header).to_string();
+            let query = query(&[("key", routing_key.as_deref()), ("headers", Some(&headers))]);
+            request(
+                &online,
+                Method::GET,
+                &format!("{PATH}/{}/explain{query}", encode(&name)),
+                "",
+                |it: Answer<Route>| {
+                    outln!("{}", escape(&it.explanation));
+                    it.queues.iter().filter(|_| it.queues.len() > 1).for_each(|queue| outln!("  {}", escape(queue)));
+                },
+            )
+        }
         ExchangeVerb::Bind(binding) => binding.change("bind", "bound to"),
         ExchangeVerb::Unbind(binding) => binding.change("unbind", "unbound from"),
     }

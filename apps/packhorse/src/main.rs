@@ -39,6 +39,7 @@ mod tls;
 mod topics;
 mod tx;
 mod users;
+mod vhost;
 
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Queue, Tx, Verb};
@@ -156,6 +157,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
         Verb::Exchange(verb) => exchange::run(verb),
+        Verb::Vhost(verb) => vhost::run(verb),
         Verb::Forward(verb) => forward::run(verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),

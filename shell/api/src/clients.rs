@@ -36,6 +36,8 @@ pub struct Connection {
     #[serde(flatten)]
     pub client: Client,
     pub protocol: String,
+    /// The virtual host.
+    pub vhost: Option<String>,
     /// Whether it was accepted over TLS.
     pub encrypted: bool,
     pub age_ms: u64,

@@ -238,7 +238,7 @@ pub struct Explanation {
 pub struct Finding {
     /// `empty`, `delivering`, `paused`, `no-consumer`, `no-credit`, `slow-consumer`, `no-matching-selector`,
     /// `refused`, `group-owner`, `exclusive-consumer`, `held`, `scheduled`, `in-transaction`, `in-doubt`, `moving`,
-    /// `home`, `bridge-down`, `target-full`, `full`, `damaged` or `dead-lettered`.
+    /// `home`, `bindings`, `bridge-down`, `target-full`, `full`, `damaged` or `dead-lettered`.
     pub cause: String,
     /// Whether someone probably has to act.
     pub stuck: bool,

@@ -1,4 +1,4 @@
-//! Forwarding rules and exchanges.
+//! Forwarding rules, virtual hosts and exchanges.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -65,6 +65,7 @@ pub struct Exchange {
     #[serde(rename = "type")]
     pub kind: String,
     pub delayed: bool,
+    pub durable: bool,
     pub auto_delete: bool,
     pub internal: bool,
     pub alternate: Option<String>,
@@ -89,6 +90,8 @@ pub struct ExchangeArguments {
     pub kind: Option<String>,
     /// It delays a message by the milliseconds in its header `x-delay`.
     pub delayed: Option<bool>,
+    /// What clients must declare; true by default. Every exchange is stored.
+    pub durable: Option<bool>,
     /// It ends with its last binding.
     pub auto_delete: Option<bool>,
     /// Clients cannot publish to it.
@@ -110,7 +113,7 @@ pub struct Binding {
     /// The routing key or pattern.
     pub key: Option<String>,
     /// For a headers exchange: `x-match` and the headers to match.
-    pub arguments: Option<BTreeMap<String, String>>,
+    pub arguments: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 /// One page of bindings.
@@ -122,7 +125,47 @@ pub struct BindingPage {
     pub next: Option<String>,
 }
 
-responses!(Forward, ForwardPage, Exchange, ExchangePage, Binding, BindingPage);
+/// Where an exchange would send a message.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Route {
+    pub queues: Vec<String>,
+    /// One sentence with the result, and with the remedy if there is no queue.
+    pub explanation: String,
+}
+
+/// A namespace for queues and exchanges.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Vhost {
+    pub name: String,
+    /// What the full names of its queues and exchanges begin with.
+    pub prefix: String,
+    pub max_connections: Option<u32>,
+    pub max_queues: Option<u32>,
+}
+
+/// One page of virtual hosts.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct VhostPage {
+    pub vhosts: Vec<Vhost>,
+    /// The `after` value for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// The limits of a virtual host. An omitted one is lifted.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct VhostArguments {
+    /// Connections of AMQP 0-9-1 on each node.
+    pub max_connections: Option<u32>,
+    pub max_queues: Option<u32>,
+}
+
+responses!(Route, Vhost, VhostPage, Forward, ForwardPage, Exchange, ExchangePage, Binding, BindingPage);
 pages!(ForwardPage.forwards: Forward);
 pages!(ExchangePage.exchanges: Exchange);
 pages!(BindingPage.bindings: Binding);
+pages!(VhostPage.vhosts: Vhost);

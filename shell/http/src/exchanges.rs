@@ -4,16 +4,20 @@ use crate::api::{Answer, App, Shared, StatusAnswer, created_if};
 use crate::arguments::{Arguments, Body};
 use crate::forwards::ask;
 use crate::problem::Problem;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, invalid_parameter};
 use axum::Json;
 use axum::extract::State;
-use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage};
-use packhorse_broker::{BindingDefinition, ExchangeDefinition, RoutingCommand, RoutingReply};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route};
+use packhorse_broker::{Argument, BindingDefinition, ExchangeDefinition, RoutingCommand, RoutingReply};
+use serde_json::{Map, Value, json};
 
 impl Arguments for ExchangeArguments {
     const RULES: &[(&str, &str)] = &[
         ("type", "direct, fanout, topic or headers"),
         ("delayed", "true or false"),
+        ("durable", "true or false"),
         ("auto_delete", "true or false"),
         ("internal", "true or false"),
         ("alternate", "the name of an exchange"),
@@ -21,36 +25,109 @@ impl Arguments for ExchangeArguments {
 }
 
 impl Arguments for Binding {
-    const RULES: &[(&str, &str)] = &[
-        ("destination", "a name"),
-        ("to_exchange", "true or false"),
-        ("key", "a string"),
-        ("arguments", "an object of strings"),
-    ];
+    const RULES: &[(&str, &str)] =
+        &[("destination", "a name"), ("to_exchange", "true or false"), ("key", "a string"), ("arguments", "an object")];
 }
 
-fn shape(
-    ExchangeDefinition { name, kind, delayed, auto_delete, internal, alternate, .. }: ExchangeDefinition,
+/// Reads the arguments of a queue or a binding. A value of a type that JSON lacks is `{"base64": ENCODED}`.
+pub(crate) fn read_arguments(
+    all: impl IntoIterator<Item = (String, Value)>,
+) -> Result<packhorse_broker::Arguments, Problem> {
+    let read = |(name, value): (String, Value)| {
+        let argument = match value {
+            Value::String(text) => Argument::Text(text),
+            Value::Bool(flag) => Argument::Flag(flag),
+            Value::Null => Argument::Encoded(b"V".into()),
+            _ if let Some(number) = value.as_i64() => Argument::Integer(number),
+            _ if let Some(number) = value.as_f64() => Argument::Encoded([&b"d"[..], &number.to_be_bytes()].concat()),
+            _ if let Some(Ok(bytes)) = value["base64"].as_str().map(|text| STANDARD.decode(text)) => {
+                Argument::Encoded(bytes)
+            }
+            _ => {
+                return Err(Problem::bad(
+                    "invalid-argument",
+                    format!("arguments: {name} = {value}: must be a string, a number or a boolean"),
+                ));
+            }
+        };
+        Ok((name, argument))
+    };
+    all.into_iter().map(read).collect()
+}
+
+pub(crate) fn show_arguments(all: &packhorse_broker::Arguments) -> Map<String, Value> {
+    let show = |argument: &Argument| match argument {
+        Argument::Text(text) => json!(text),
+        Argument::Integer(number) => json!(number),
+        Argument::Flag(flag) => json!(flag),
+        Argument::Encoded(bytes) => json!({ "base64": STANDARD.encode(bytes) }),
+    };
+    all.iter().map(|(name, argument)| (name.clone(), show(argument))).collect()
+}
+
+pub(crate) fn shape(
+    ExchangeDefinition { name, kind, delayed, durable, auto_delete, internal, alternate, .. }: ExchangeDefinition,
 ) -> Exchange {
-    Exchange { name, kind, delayed, auto_delete, internal, alternate }
+    Exchange { name, kind, delayed, durable, auto_delete, internal, alternate }
 }
 
-async fn change(app: &App, command: RoutingCommand) -> StatusAnswer<Exchange> {
+pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefinition {
+    let mut exchange = ExchangeDefinition::default();
+    (exchange.name, exchange.kind, exchange.alternate) = (name, given.kind.unwrap_or("direct".into()), given.alternate);
+    [exchange.delayed, exchange.auto_delete, exchange.internal, exchange.durable] =
+        [given.delayed, given.auto_delete, given.internal, given.durable.or(Some(true))].map(Option::unwrap_or_default);
+    exchange
+}
+
+pub(crate) fn binding_shape(
+    BindingDefinition { destination, to_exchange, key, arguments, .. }: BindingDefinition,
+) -> Binding {
+    let arguments = Some(show_arguments(&arguments).into_iter().collect());
+    Binding { destination, to_exchange: Some(to_exchange), key: Some(key), arguments }
+}
+
+pub(crate) fn binding_definition(source: String, given: Binding) -> Result<BindingDefinition, Problem> {
+    let mut binding = BindingDefinition::default();
+    (binding.source, binding.destination, binding.to_exchange) =
+        (source, given.destination, given.to_exchange == Some(true));
+    (binding.key, binding.arguments) =
+        (given.key.unwrap_or_default(), read_arguments(given.arguments.unwrap_or_default())?);
+    Ok(binding)
+}
+
+pub(crate) async fn all(app: &App) -> Result<Vec<ExchangeDefinition>, Problem> {
+    let RoutingReply::Exchanges(all) = ask(app, RoutingCommand::ExchangeList(String::new(), usize::MAX)).await? else {
+        return Err(Problem::unexpected_reply());
+    };
+    Ok(all)
+}
+
+pub(crate) async fn declarations(
+    app: &App,
+    queues: Vec<String>,
+) -> Result<Vec<Option<packhorse_broker::QueueDeclaration>>, Problem> {
+    let RoutingReply::Declarations(all) = ask(app, RoutingCommand::Declarations(queues)).await? else {
+        return Err(Problem::unexpected_reply());
+    };
+    Ok(all)
+}
+
+/// An exchange that was deleted since it was listed has none.
+pub(crate) async fn bindings_from(app: &App, exchange: &str) -> Result<Vec<BindingDefinition>, Problem> {
+    let all = bindings(app, RoutingCommand::BindingList(exchange.into(), 0..usize::MAX)).await;
+    all.or_else(|problem| if problem.status == 404 { Ok(Vec::new()) } else { Err(problem) })
+}
+
+async fn ask_exchange(app: &App, command: RoutingCommand) -> StatusAnswer<Exchange> {
     let RoutingReply::Exchange(exchange, is_new) = ask(app, command).await? else {
         return Err(Problem::unexpected_reply());
     };
     created_if(is_new, shape(exchange))
 }
 
-async fn bindings(app: &App, command: RoutingCommand) -> Result<Vec<Binding>, Problem> {
+pub(crate) async fn bindings(app: &App, command: RoutingCommand) -> Result<Vec<BindingDefinition>, Problem> {
     let RoutingReply::Bindings(all) = ask(app, command).await? else { return Err(Problem::unexpected_reply()) };
-    let shape = |it: BindingDefinition| Binding {
-        destination: it.destination,
-        to_exchange: Some(it.to_exchange),
-        key: Some(it.key),
-        arguments: Some(it.arguments.into_iter().collect()),
-    };
-    Ok(all.into_iter().map(shape).collect())
+    Ok(all)
 }
 
 async fn change_binding(
@@ -61,11 +138,8 @@ async fn change_binding(
 ) -> Answer<Binding> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
-    let (given, mut binding) = (Binding::parse(content)?, BindingDefinition::default());
-    (binding.source, binding.destination, binding.to_exchange) =
-        (request.name()?, given.destination, given.to_exchange == Some(true));
-    (binding.key, binding.arguments) = (given.key.unwrap_or_default(), given.arguments.into_iter().flatten().collect());
-    bindings(app, command(binding)).await?.pop().map(Json).ok_or_else(Problem::unexpected_reply)
+    let binding = binding_definition(request.name()?, Binding::parse(content)?)?;
+    bindings(app, command(binding)).await?.pop().map(binding_shape).map(Json).ok_or_else(Problem::unexpected_reply)
 }
 
 /// List exchanges in name order
@@ -87,6 +161,48 @@ pub(crate) async fn list_exchanges(State(app): Shared, request: ApiRequest) -> A
     Ok(Json(ExchangePage { exchanges: all.into_iter().take(limit).map(shape).collect(), next }))
 }
 
+/// Get an exchange
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/exchanges/{name}",
+    params(("name" = String, Path, description = "Name of the exchange, percent-encoded")),
+    responses((status = 200, body = Exchange, description = "The exchange"))
+))]
+pub(crate) async fn get_exchange(State(app): Shared, request: ApiRequest) -> StatusAnswer<Exchange> {
+    request.query.allow(&[])?;
+    ask_exchange(&app, RoutingCommand::ExchangeGet(request.name()?)).await
+}
+
+/// Explain where an exchange would send a message
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/exchanges/{name}/explain",
+    params(
+        ("name" = String, Path, description = "Name of the exchange, percent-encoded"),
+        ("key" = Option<String>, Query, description = "The routing key"),
+        ("headers" = Option<String>, Query, description = "The headers, as a JSON object"),
+    ),
+    responses((status = 200, body = Route, description = "The queues that would get it"))
+))]
+pub(crate) async fn explain(State(app): Shared, request: ApiRequest) -> Answer<Route> {
+    request.query.allow(&["key", "headers"])?;
+    let (name, key) = (request.name()?, request.query.get("key").cloned().unwrap_or_default());
+    let text = request.query.given("headers").map_or("{}", String::as_str);
+    let headers: Map<_, _> =
+        serde_json::from_str(text).map_err(|_| invalid_parameter("headers", text, "a JSON object"))?;
+    let subject = format!("A message for exchange {name:?} with the routing key {key:?}");
+    let RoutingReply::Queues(queues) = ask(&app, RoutingCommand::Route(name, key, read_arguments(headers)?)).await?
+    else {
+        return Err(Problem::unexpected_reply());
+    };
+    let explanation = match &queues[..] {
+        [] => {
+            format!("{subject} reaches no queue, so it is dropped or returned; add a binding or an alternate exchange.")
+        }
+        [queue] => format!("{subject} reaches queue {queue:?}."),
+        all => format!("{subject} reaches {} queues.", all.len()),
+    };
+    Ok(Json(Route { queues, explanation }))
+}
+
 /// Create an exchange
 #[cfg_attr(test, utoipa::path(
     put, path = "/api/v1/exchanges/{name}",
@@ -100,12 +216,8 @@ pub(crate) async fn list_exchanges(State(app): Shared, request: ApiRequest) -> A
 pub(crate) async fn put_exchange(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
-    let (given, mut exchange) = (ExchangeArguments::parse(content)?, ExchangeDefinition::default());
-    (exchange.name, exchange.kind, exchange.alternate) =
-        (request.name()?, given.kind.unwrap_or("direct".into()), given.alternate);
-    [exchange.delayed, exchange.auto_delete, exchange.internal] =
-        [given.delayed, given.auto_delete, given.internal].map(Option::unwrap_or_default);
-    change(&app, RoutingCommand::ExchangePut(exchange)).await
+    let exchange = definition(request.name()?, ExchangeArguments::parse(content)?);
+    ask_exchange(&app, RoutingCommand::ExchangePut(exchange)).await
 }
 
 /// Delete an exchange and its bindings
@@ -116,7 +228,7 @@ pub(crate) async fn put_exchange(State(app): Shared, request: ApiRequest, conten
 ))]
 pub(crate) async fn delete_exchange(State(app): Shared, request: ApiRequest) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
-    change(&app, RoutingCommand::ExchangeDelete(request.name()?)).await
+    ask_exchange(&app, RoutingCommand::ExchangeDelete(request.name()?)).await
 }
 
 /// List the bindings from an exchange
@@ -137,10 +249,9 @@ pub(crate) async fn list_bindings(State(app): Shared, request: ApiRequest) -> An
         })
     };
     let (start, limit) = (request.query.get("after").map_or(Ok(0), parse)? as usize, request.query.limit()?);
-    let mut bindings = bindings(&app, RoutingCommand::BindingList(request.name()?, start..start + limit + 1)).await?;
+    let bindings = bindings(&app, RoutingCommand::BindingList(request.name()?, start..start + limit + 1)).await?;
     let next = (bindings.len() > limit).then(|| (start + limit).to_string());
-    bindings.truncate(limit);
-    Ok(Json(BindingPage { bindings, next }))
+    Ok(Json(BindingPage { bindings: bindings.into_iter().take(limit).map(binding_shape).collect(), next }))
 }
 
 /// Bind a queue or another exchange to an exchange

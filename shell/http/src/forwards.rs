@@ -1,5 +1,6 @@
 //! `/api/v1/forwards`.
 
+use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::problem::Problem;
@@ -30,7 +31,16 @@ pub(crate) fn shape(ForwardingRule { name, from, to, selector, redirect, .. }: F
 }
 
 pub(crate) async fn ask(app: &App, command: RoutingCommand) -> Result<RoutingReply, Problem> {
-    match app.ask(Command::Topics(TopicCommand::Routing(command))).await? {
+    unwrap(app.ask(Command::Topics(TopicCommand::Routing(command))).await?)
+}
+
+/// As [`ask`], with the caller's rights.
+pub(crate) async fn ask_as(app: &App, caller: &Caller, command: RoutingCommand) -> Result<RoutingReply, Problem> {
+    unwrap(app.ask(caller.command(Command::Topics(TopicCommand::Routing(command)))).await?)
+}
+
+fn unwrap(reply: Reply) -> Result<RoutingReply, Problem> {
+    match reply {
         Reply::Topics(TopicReply::Routing(reply)) => Ok(reply),
         other => Err(refusal(other)),
     }

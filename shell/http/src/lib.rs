@@ -46,6 +46,7 @@ mod transactions;
 mod upload;
 mod users;
 pub mod values;
+mod vhosts;
 
 pub use database::{LeaseHolder, NodeAnswers};
 pub use directory::{BackupError, BackupStream, DataDirectory};

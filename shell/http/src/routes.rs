@@ -7,7 +7,7 @@ use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, network, operations, purge, queues, reload, settings,
-    topics, transactions,
+    topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -93,7 +93,12 @@ routes! {
         GET "/links" Viewer => clients::list_links;
         GET "/links/{id}" Viewer => clients::get_link;
         DELETE "/links/{id}" Admin => clients::close_link;
+        GET "/vhosts" Login => vhosts::list_vhosts;
+        PUT "/vhosts/{name}" Admin => vhosts::put_vhost;
+        DELETE "/vhosts/{name}" Admin => vhosts::delete_vhost;
         GET "/exchanges" Viewer => exchanges::list_exchanges;
+        GET "/exchanges/{name}" Viewer => exchanges::get_exchange;
+        GET "/exchanges/{name}/explain" Viewer => exchanges::explain;
         PUT "/exchanges/{name}" Admin => exchanges::put_exchange;
         DELETE "/exchanges/{name}" Admin => exchanges::delete_exchange;
         GET "/exchanges/{name}/bindings" Viewer => exchanges::list_bindings;

@@ -57,7 +57,7 @@ fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Probl
 }
 
 /// Applies a change off the HTTP thread, because it may hash a password and waits for the disk.
-async fn edit<T: Send + 'static>(
+pub(crate) async fn edit<T: Send + 'static>(
     caller: Caller,
     change: impl FnOnce(&mut Users) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Problem> {

@@ -2,21 +2,22 @@
 
 #[cfg(test)]
 use super::QueuePath;
-use super::sentences::{Circumstances, dead_lettered};
+use super::sentences::{Circumstances, dead_lettered, finding, quoted};
 #[cfg(test)]
 use super::single::MessagePath;
 use super::single::Subject;
 use super::{QueueHandle, dead_letters, open, pause};
 use crate::api::{Answer, App, Shared};
 use crate::clients::Links;
+use crate::exchanges;
 use crate::network;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::Json;
-use packhorse_api::messages::Explanation;
+use packhorse_api::messages::{Explanation, Finding};
 use packhorse_broker::{
     BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState, MessageCommand,
-    MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply, Scan,
+    MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply, RoutingCommand, Scan,
 };
 use packhorse_model::{Pattern, Sequence, ShardId, sort_by_key};
 
@@ -83,8 +84,32 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     let circumstances = investigate(queue, &diagnosis).await?;
     let mut findings = circumstances.findings();
     sort_by_key(&mut findings, |finding| !finding.stuck);
+    if diagnosis.causes.contains(&Cause::Empty) {
+        findings.extend(describe_bindings(queue, &diagnosis.queue.name).await?);
+    }
     let message = diagnosis.message.as_ref().map(|message| super::shapes::listed(message, &circumstances.links));
     Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
+}
+
+/// Says what would fill an empty queue of AMQP 0-9-1.
+async fn describe_bindings(
+    QueueHandle { app, user, .. }: &QueueHandle,
+    name: &str,
+) -> Result<Option<Finding>, Problem> {
+    const SHOWN: usize = 5;
+    let mut all = exchanges::bindings(app, RoutingCommand::BindingsTo(name.into(), false)).await?;
+    if all.is_empty() {
+        let why = format!("Queue {} has no binding, so it gets only what is sent to its name", quoted(name));
+        let declared = exchanges::declarations(app, vec![name.into()]).await?.pop().flatten();
+        return Ok(declared.map(|_| finding("bindings", false, why, "see `packhorse exchange bind --help`")));
+    }
+    all.retain(|binding| !app.node.access().rights(user, &binding.source).is_empty());
+    let shown =
+        all.iter().take(SHOWN).map(|it| format!("exchange {} with the key {}", quoted(&it.source), quoted(&it.key)));
+    let shown = Vec::from_iter(shown.chain((all.len() > SHOWN).then(|| format!("and {} more", all.len() - SHOWN))));
+    let why = format!("Queue {} is bound to {}", quoted(name), shown.join(", "));
+    Ok((!all.is_empty())
+        .then(|| finding("bindings", false, why, "test a routing key with `packhorse exchange explain`")))
 }
 
 /// Looks up the links, branches, lanes and bridges that the causes refer to.

@@ -9,7 +9,14 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         RoutingCommand::RuleDelete(_) => RoutingReply::Rule(Default::default(), false),
         RoutingCommand::ExchangeList(..) => RoutingReply::Exchanges(Vec::new()),
         RoutingCommand::ExchangePut(exchange) => RoutingReply::Exchange(exchange, true),
-        RoutingCommand::ExchangeDelete(_) => RoutingReply::Exchange(Default::default(), false),
+        RoutingCommand::HostList => RoutingReply::Hosts(Vec::new()),
+        RoutingCommand::HostPut(_) | RoutingCommand::HostDelete(_) => RoutingReply::Host(Default::default(), false),
+        RoutingCommand::Route(..) => RoutingReply::Queues(Vec::new()),
+        RoutingCommand::BindingsTo(..) => RoutingReply::Bindings(Vec::new()),
+        RoutingCommand::Declarations(names) => RoutingReply::Declarations(vec![None; names.len()]),
+        RoutingCommand::ExchangeGet(_) | RoutingCommand::ExchangeDelete(_) => {
+            RoutingReply::Exchange(Default::default(), false)
+        }
         _ => RoutingReply::Bindings(vec![Default::default()]),
     }))
 }

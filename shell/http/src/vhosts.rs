@@ -1,0 +1,132 @@
+//! `/api/v1/vhosts`.
+
+use crate::access::Caller;
+use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
+use crate::arguments::{Arguments, Body};
+use crate::forwards::ask_as;
+use crate::problem::Problem;
+use crate::request::ApiRequest;
+use axum::Json;
+use axum::extract::State;
+use futures_util::future::try_join_all;
+use packhorse_access::Users;
+use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
+use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
+use packhorse_model::{Pattern, host_prefix};
+
+/// Deletions in flight on each shard. They share flushes.
+const CONCURRENT: usize = 256;
+
+impl Arguments for VhostArguments {
+    const RULES: &[(&str, &str)] =
+        &[("max_connections", "a whole number or null"), ("max_queues", "a whole number or null")];
+}
+
+pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
+    let mut host = VirtualHost::default();
+    (host.name, host.max_connections, host.max_queues) = (name, given.max_connections, given.max_queues);
+    host
+}
+
+fn shape(VirtualHost { name, max_connections, max_queues, .. }: VirtualHost) -> Vhost {
+    Vhost { prefix: host_prefix(&name), name, max_connections, max_queues }
+}
+
+pub(crate) async fn all(app: &App) -> Result<Vec<VirtualHost>, Problem> {
+    let RoutingReply::Hosts(hosts) = crate::forwards::ask(app, RoutingCommand::HostList).await? else {
+        return Err(Problem::unexpected_reply());
+    };
+    Ok(hosts)
+}
+
+async fn change(app: &App, caller: &Caller, command: RoutingCommand) -> StatusAnswer<Vhost> {
+    let RoutingReply::Host(host, is_new) = ask_as(app, caller, command).await? else {
+        return Err(Problem::unexpected_reply());
+    };
+    created_if(is_new, shape(host))
+}
+
+/// List virtual hosts in name order
+///
+/// A user sees those in which it has a right.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/vhosts",
+    params(
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; 100 by default"),
+        ("after" = Option<String>, Query, description = "The `next` value of the previous page"),
+    ),
+    responses((status = 200, body = VhostPage, description = "One page of virtual hosts"))
+))]
+pub(crate) async fn list_vhosts(State(app): Shared, ApiRequest { caller, query, .. }: ApiRequest) -> Answer<VhostPage> {
+    query.allow(&["limit", "after"])?;
+    let (all, access) = (all(&app).await?.into_iter().map(shape), app.node.access());
+    let mut rest = all.filter(|it| {
+        Some(&it.name) > query.get("after") && access.authorize_host(caller.principal(), &it.prefix).is_ok()
+    });
+    let vhosts = Vec::from_iter(rest.by_ref().take(query.limit()?));
+    Ok(Json(VhostPage { next: rest.next().and(vhosts.last()).map(|last| last.name.clone()), vhosts }))
+}
+
+/// Create a virtual host, or replace its limits
+#[cfg_attr(test, utoipa::path(
+    put, path = "/api/v1/vhosts/{name}",
+    params(("name" = String, Path, description = "Name of the virtual host, percent-encoded")),
+    request_body = VhostArguments,
+    responses(
+        (status = 200, body = Vhost, description = "The limits were replaced"),
+        (status = 201, body = Vhost, description = "The virtual host was created and is durable"),
+    )
+))]
+pub(crate) async fn put_vhost(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Vhost> {
+    request.query.allow(&[])?;
+    let host = definition(request.name()?, &VhostArguments::parse(content)?);
+    change(&app, &request.caller, RoutingCommand::HostPut(host)).await
+}
+
+/// Delete a virtual host
+///
+/// This closes its connections, and removes its exchanges and the users' permissions in it.
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v1/vhosts/{name}",
+    params(
+        ("name" = String, Path, description = "Name of the virtual host, percent-encoded"),
+        ("force" = Option<bool>, Query, description = "Delete its queues too, with their messages"),
+    ),
+    responses((status = 200, body = Vhost, description = "The deletion is durable"))
+))]
+pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> StatusAnswer<Vhost> {
+    request.query.allow(&["force"])?;
+    let (name, caller) = (request.name()?, &request.caller);
+    let prefix = host_prefix(&name);
+    if request.query.flag("force")? && !prefix.is_empty() {
+        while delete_queues(&app, caller, &prefix).await? {}
+    }
+    let answer = change(&app, caller, RoutingCommand::HostDelete(name)).await?;
+    if !app.node.access().is_open() {
+        // They would apply to a later host of the same name.
+        let revoke = move |users: &mut Users| {
+            for name in Vec::from_iter(users.iter().map(|(name, _)| name.to_owned())) {
+                let is_kept = |pattern: &Pattern| !pattern.as_str().starts_with(&prefix);
+                users.get_mut(&name)?.permissions.iter_mut().for_each(|all| all.retain(|pattern, _| is_kept(pattern)));
+            }
+            Ok(())
+        };
+        crate::users::edit(request.caller, revoke).await?;
+    }
+    Ok(answer)
+}
+
+/// Deletes the first queues of a virtual host. Returns whether there may be more.
+async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool, Problem> {
+    let mut deletions = Vec::new();
+    for reply in app.ask_each(Command::QueueList { after: Some(prefix.into()), limit: CONCURRENT }).await? {
+        let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
+        let names = page.queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix));
+        deletions.extend(
+            names.map(|name| {
+                ask_as(app, caller, RoutingCommand::QueueDelete { name, if_unused: false, if_empty: false })
+            }),
+        );
+    }
+    Ok(try_join_all(deletions).await?.len() >= CONCURRENT)
+}
