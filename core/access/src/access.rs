@@ -1,6 +1,8 @@
 //! A snapshot of the users that decides what a principal may do.
 
-use crate::{Error, ErrorKind, Policy, Principal, Provider, Right, Rights, Role, User, Users, shell_word};
+use crate::{
+    Error, ErrorKind, PasswordHash, Policy, Principal, Provider, Right, Rights, Role, User, Users, shell_word,
+};
 use packhorse_model::{host_of, split_host};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +39,8 @@ pub struct Access {
     users: Option<Users>,
     policy: Policy,
     usage: BTreeMap<String, Usage>,
+    /// Some login can only be checked with the password itself.
+    pub(crate) needs_passwords: bool,
 }
 
 impl Access {
@@ -46,7 +50,10 @@ impl Access {
         let users = users.or_else(|| self.users.clone());
         let names = users.iter().flat_map(Users::iter).map(|(name, _)| name);
         let usage = names.map(|name| (name.into(), self.usage.get(name).cloned().unwrap_or_default())).collect();
-        Access { users, policy, usage }
+        let hashes = || users.iter().flat_map(Users::iter).flat_map(|(_, user)| &user.password);
+        let needs_passwords =
+            !policy.providers.is_empty() || hashes().any(|hash| hash.argon2id.starts_with(PasswordHash::IMPORTED));
+        Access { users, policy, usage, needs_passwords }
     }
 
     /// Returns whether no user was ever configured, so that loopback peers may do everything.

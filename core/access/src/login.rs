@@ -107,14 +107,12 @@ impl Access {
 
     /// Returns whether to offer a mechanism. Clients pick the strongest offer and do not fall back, so one that is
     /// bound to fail is withheld: EXTERNAL for a certificate without a user, and SCRAM where any name is welcome
-    /// or a provider may need the password.
+    /// or a provider or an imported hash may need the password.
     pub fn offers(&self, mechanism: Mechanism, channel: &Channel) -> bool {
         let enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
         match mechanism {
             Mechanism::External => enabled && channel.identity.as_deref().is_some_and(|name| self.user(name).is_some()),
-            Mechanism::ScramSha256 if !self.policy().providers.is_empty() && self.offers(Mechanism::Plain, channel) => {
-                false
-            }
+            Mechanism::ScramSha256 if self.needs_passwords && self.offers(Mechanism::Plain, channel) => false,
             Mechanism::ScramSha256 => enabled && !self.admits_guest(channel),
             Mechanism::Plain => enabled && self.admits_secrets(channel) || self.admits_guest(channel),
             Mechanism::Anonymous => self.admits_guest(channel),

@@ -14,10 +14,15 @@ const MAX_TOKENS: usize = 100;
 /// What is stored instead of a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash {
-    /// An Argon2id hash in PHC format.
+    /// An Argon2id hash in PHC format, or an [imported](PasswordHash::IMPORTED) one.
     pub argon2id: String,
     /// The verifier for SCRAM-SHA-256.
     pub scram: Verifier,
+}
+
+impl PasswordHash {
+    /// Begins a hash of RabbitMQ's, which follows in base64. Its SCRAM verifier matches nothing.
+    pub const IMPORTED: &str = "$rabbitmq$";
 }
 
 impl fmt::Debug for PasswordHash {

@@ -2,10 +2,11 @@
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use packhorse_access::{Error, ErrorKind, PasswordHash};
 use packhorse_sasl::PART_LIMIT_BYTES;
 use packhorse_sasl::scram::{self, Verifier};
+use sha2::{Digest, Sha256, Sha512};
 use std::io::{self, Read};
 
 /// How every bearer token begins, so that one can be recognized where it does not belong.
@@ -72,11 +73,30 @@ pub fn is_argon2id(text: &str) -> bool {
     })
 }
 
+/// Returns the salt of 4 bytes, followed by the SHA-256 or SHA-512 of that salt and the password.
+fn decode_imported(text: &str) -> Option<Vec<u8>> {
+    STANDARD.decode(text.strip_prefix(PasswordHash::IMPORTED)?).ok().filter(|bytes| matches!(bytes.len(), 36 | 68))
+}
+
+/// Returns the stored form of a hash that begins with [`PasswordHash::IMPORTED`], if that is valid.
+pub fn import_hash(text: &str) -> Option<PasswordHash> {
+    decode_imported(text).map(|_| PasswordHash { argon2id: text.into(), scram: Verifier::decoy(&random::<32>(), "") })
+}
+
+/// Returns whether `text` is a valid imported hash of `password`.
+pub fn matches_imported(password: &str, text: &str) -> bool {
+    let Some(stored) = decode_imported(text) else { return false };
+    let (expected, salted) = (&stored[4..], [&stored[..4], password.as_bytes()].concat());
+    let actual = if expected.len() == 32 { Sha256::digest(salted).to_vec() } else { Sha512::digest(salted).to_vec() };
+    !password.is_empty() && scram::keys_equal(&Sha256::digest(actual).into(), &Sha256::digest(expected).into())
+}
+
 /// Checks a password against both stored forms. The cheaper one comes first, so a guess never costs Argon2's memory.
 pub(crate) fn verify_password(password: &str, hash: &PasswordHash) -> bool {
     hash.scram.matches(password)
         && argon2::PasswordHash::new(&hash.argon2id)
             .is_ok_and(|hash| Argon2::default().verify_password(scram::normalize(password).as_bytes(), &hash).is_ok())
+        || matches_imported(password, &hash.argon2id)
 }
 
 #[cfg(test)]
@@ -90,6 +110,18 @@ mod tests {
         assert!(verify_password("cafe\u{301}", &hash));
         assert!(!verify_password("other", &hash));
         assert!(!verify_password("other", &PasswordHash { scram: Verifier::new("other", [0; 16]), ..hash }));
+    }
+
+    #[test]
+    fn imported_hashes_match_only_their_password() {
+        for text in [
+            "c2FsdL7ekDhtRQzqi3e4IviIcGXk5avxMsL53M/Mf71Mul41",
+            "c2FsdJkBhH/4x2vV+0c7e9Lk9N3REDMqUqiI/WnesnZhOIXd84LlzxIQ7Q3s24AQrjmUMxqeBjnDyn6eixEN1Ql4znY=",
+        ] {
+            let hash = import_hash(&format!("$rabbitmq${text}")).unwrap();
+            assert_eq!(["secret", "other", "", text].map(|it| verify_password(it, &hash)), [true, false, false, false]);
+        }
+        assert!(import_hash("$rabbitmq$c2FsdA==").is_none());
     }
 
     #[test]

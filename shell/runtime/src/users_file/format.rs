@@ -98,7 +98,9 @@ impl UserEntry {
     fn fill(self, user: &mut User) -> Result<(), Box<dyn std::error::Error>> {
         user.password = match (self.argon2id, self.scram.as_deref().map(Verifier::decode)) {
             (None, None) => None,
-            (Some(argon2id), Some(Some(scram))) if packhorse_auth::is_argon2id(&argon2id) => {
+            (Some(argon2id), Some(Some(scram)))
+                if packhorse_auth::is_argon2id(&argon2id) || packhorse_auth::import_hash(&argon2id).is_some() =>
+            {
                 Some(PasswordHash { argon2id, scram })
             }
             _ => {
