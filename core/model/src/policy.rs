@@ -147,6 +147,11 @@ impl PolicyPatch {
             .map(|(_, name)| name)
     }
 
+    /// Removes a setting.
+    pub fn unset(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
     /// Overrides the settings of `policy`.
     pub fn apply(&self, policy: &mut Policy) {
         for (setting, value) in self.iter() {

@@ -1,4 +1,4 @@
-//! `/api/v1/definitions`: queues, topics, durable subscriptions, forwarding rules and bridges as one TOML document.
+//! `/api/v1/definitions`: all that operators define, as one TOML document.
 
 mod export;
 mod import;
@@ -18,7 +18,10 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
-use packhorse_broker::{Bridge, Command, ForwardingRule, Reply, SubscriptionDefinition};
+use packhorse_broker::{
+    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, QueueDeclaration, Reply,
+    SubscriptionDefinition, VirtualHost,
+};
 use packhorse_model::{PolicyPatch, ShardId};
 
 const MAX_BYTES: usize = 16 << 20;
@@ -33,13 +36,35 @@ enum Definition {
     Subscription(SubscriptionDefinition, QueueState),
     Bridge(Box<Bridge>),
     Forward(ForwardingRule),
+    Vhost(VirtualHost),
+    Exchange(ExchangeDefinition),
+    Binding(BindingDefinition),
+    /// Never exported, and never changed by an import.
+    User(String, Box<packhorse_access::User>),
 }
 
 /// What an operator has set on a queue, or on the queue of a subscription.
 #[derive(Default, PartialEq)]
 struct QueueState {
+    /// Without what follows from the declaration.
     own: PolicyPatch,
     paused: bool,
+    declaration: Option<QueueDeclaration>,
+}
+
+impl QueueState {
+    /// Returns the settings that follow from the declaration.
+    fn implied(&self, queue: &str) -> PolicyPatch {
+        self.declaration.as_ref().and_then(|it| it.normalized(queue).ok()).unwrap_or_default().1
+    }
+
+    fn drop_implied(&mut self, queue: &str) {
+        for (setting, value) in self.implied(queue).iter() {
+            if self.own.get(setting.name) == Some(value) {
+                self.own.unset(setting.name);
+            }
+        }
+    }
 }
 
 impl Definition {
@@ -52,6 +77,15 @@ impl Definition {
                 let client = subscription.client_id.as_ref().map(|id| format!(" of client {id:?}")).unwrap_or_default();
                 format!("subscription {:?}{client}", subscription.name.as_deref().unwrap_or_default())
             }
+            Definition::Vhost(host) => format!("vhost {:?}", host.name),
+            Definition::Exchange(exchange) => format!("exchange {:?}", exchange.name),
+            Definition::Binding(BindingDefinition { source, destination, to_exchange, key, arguments, .. }) => {
+                let (kind, shown) =
+                    (if *to_exchange { "exchange" } else { "queue" }, crate::exchanges::show_arguments(arguments));
+                let shown = if shown.is_empty() { String::new() } else { format!(" and {}", serde_json::json!(shown)) };
+                format!("binding from {source:?} to {kind} {destination:?} by {key:?}{shown}")
+            }
+            Definition::User(name, _) => format!("user {name:?}"),
             Definition::Forward(rule) => format!("forward {:?}", rule.name),
             Definition::Bridge(bridge) => format!("bridge {:?}", bridge.name),
         }
@@ -72,7 +106,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     }
 }
 
-/// Export the definitions of queues, topics, durable subscriptions, forwarding rules and bridges
+/// Export the definitions of virtual hosts, queues, topics, durable subscriptions, exchanges, forwarding rules and bridges
 ///
 /// The document has no messages, users or passwords, and nothing from the configuration file.
 #[cfg_attr(test, utoipa::path(
@@ -82,7 +116,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
 pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
-    let tables: Vec<_> = export::current(&app).await?.into_iter().map(export::table).collect();
+    let tables: Vec<_> = export::current(&app).await?.into_iter().filter_map(export::table).collect();
     Ok(([(header::CONTENT_TYPE, "application/toml")], tables.join("\n")))
 }
 
@@ -106,7 +140,7 @@ pub(crate) async fn import_definitions(
     mut request: ApiRequest,
     body: Body,
 ) -> StatusAnswer<Imported> {
-    let wait = Wait::take(&mut request.query)?;
+    let mut wait = Wait::take(&mut request.query)?;
     request.query.allow(&["dry_run"])?;
     let (dry_run, caller) = (request.query.flag("dry_run")?, request.caller);
     let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
@@ -114,8 +148,12 @@ pub(crate) async fn import_definitions(
     let parse::Document { definitions, warnings } =
         parsed.map_err(|problem| Problem::bad("invalid-definitions", format!("{problem}; nothing was imported")))?;
     ready(&app)?;
-    let (changes, mut summary) = import::plan(definitions, export::current(&app).await?)?;
-    summary.warnings = warnings;
+    let (changes, mut summary) = import::plan(definitions, export::current(&app).await?, &app.node.access())?;
+    summary.warnings.extend(warnings);
+    if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
+        // Afterwards the caller could not ask for the result.
+        wait = Wait::default();
+    }
     if dry_run {
         return Ok((StatusCode::OK, Json(summary)));
     }
@@ -126,7 +164,7 @@ pub(crate) async fn import_definitions(
     let reported = progress.clone();
     let work = async move {
         let _permit = permit;
-        import::apply(&app, changes, &progress).await
+        import::apply(&app, caller, changes, &progress).await
     };
     let (status, Json(operation)) = operations::complete(reported, wait, Box::pin(work)).await?;
     summary.operation = (status == StatusCode::ACCEPTED).then_some(operation.id);

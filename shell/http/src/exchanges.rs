@@ -10,7 +10,9 @@ use axum::extract::State;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_api::routing::{Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route};
-use packhorse_broker::{Argument, BindingDefinition, ExchangeDefinition, RoutingCommand, RoutingReply};
+use packhorse_broker::{
+    Argument, BindingDefinition, ExchangeDefinition, QueueDeclaration, RoutingCommand, RoutingReply,
+};
 use serde_json::{Map, Value, json};
 
 impl Arguments for ExchangeArguments {
@@ -27,6 +29,24 @@ impl Arguments for ExchangeArguments {
 impl Arguments for Binding {
     const RULES: &[(&str, &str)] =
         &[("destination", "a name"), ("to_exchange", "true or false"), ("key", "a string"), ("arguments", "an object")];
+}
+
+/// How clients of AMQP 0-9-1 declare a queue.
+#[derive(Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct DeclarationArguments {
+    pub(crate) durable: Option<bool>,
+    pub(crate) auto_delete: bool,
+    pub(crate) arguments: Map<String, Value>,
+}
+
+impl DeclarationArguments {
+    pub(crate) fn read(self) -> Result<QueueDeclaration, Problem> {
+        let mut queue = QueueDeclaration::default();
+        (queue.durable, queue.auto_delete, queue.arguments) =
+            (self.durable != Some(false), self.auto_delete, read_arguments(self.arguments)?);
+        Ok(queue)
+    }
 }
 
 /// Reads the arguments of a queue or a binding. A value of a type that JSON lacks is `{"base64": ENCODED}`.
@@ -102,10 +122,7 @@ pub(crate) async fn all(app: &App) -> Result<Vec<ExchangeDefinition>, Problem> {
     Ok(all)
 }
 
-pub(crate) async fn declarations(
-    app: &App,
-    queues: Vec<String>,
-) -> Result<Vec<Option<packhorse_broker::QueueDeclaration>>, Problem> {
+pub(crate) async fn declarations(app: &App, queues: Vec<String>) -> Result<Vec<Option<QueueDeclaration>>, Problem> {
     let RoutingReply::Declarations(all) = ask(app, RoutingCommand::Declarations(queues)).await? else {
         return Err(Problem::unexpected_reply());
     };

@@ -149,6 +149,7 @@ impl Progress {
 }
 
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Default)]
 pub(crate) struct Wait {
     /// How many milliseconds to wait for the end of the operation, at most 20000. That is the default, except for GET.
     wait: Option<u64>,

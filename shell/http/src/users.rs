@@ -1,7 +1,7 @@
 //! `/api/v1/users`, and what it shares with permissions and tokens. None of these routes needs a running broker.
 
 pub(crate) mod permissions;
-mod shapes;
+pub(crate) mod shapes;
 pub(crate) mod tokens;
 
 use crate::access::Caller;

@@ -4,10 +4,11 @@ use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
 use crate::api::{App, refusal};
 use crate::messages::pause;
 use crate::problem::Problem;
-use crate::{forwards, network, settings_json};
+use crate::{exchanges, forwards, network, settings_json, vhosts};
 use futures_util::future::try_join_all;
+use packhorse_api::routing::VhostArguments;
 use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
-use packhorse_model::{Address, QueueName, ShardId, SortedMap, is_system_queue};
+use packhorse_model::{Address, QueueName, ShardId, SortedMap, is_system_queue, split_host};
 use serde_json::{Map, Value, json};
 
 /// Returns everything that outlasts a restart and is not from the configuration file.
@@ -26,13 +27,21 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
             others.extend(report.durable.then_some(Definition::Subscription(report.definition, state)));
         }
     }
+    for exchange in exchanges::all(app).await? {
+        let bindings = exchanges::bindings_from(app, &exchange.name).await?.into_iter();
+        others.push(Definition::Exchange(exchange));
+        others.extend(
+            bindings.filter(|it| it.to_exchange || queues.contains_key(&it.destination)).map(Definition::Binding),
+        );
+    }
     others.extend(forwards::all(app).await?.into_iter().map(Definition::Forward));
     let bridges = network::bridge_reports(app, packhorse_broker::NetworkCommand::ClusterBridges)
         .await?
         .into_iter()
         .filter(|bridge| !bridge.from_config);
     others.extend(bridges.map(|bridge| Definition::Bridge(Box::new(bridge.definition))));
-    Ok(queues.into_iter().map(|(name, state)| Definition::Queue(name, state)).chain(others).collect())
+    let hosts = vhosts::all(app).await?.into_iter().map(Definition::Vhost);
+    Ok(hosts.chain(queues.into_iter().map(|(name, state)| Definition::Queue(name, state))).chain(others).collect())
 }
 
 async fn queue_states(app: &App) -> Result<SortedMap<String, QueueState>, Problem> {
@@ -47,10 +56,15 @@ async fn queue_states(app: &App) -> Result<SortedMap<String, QueueState>, Proble
             let paused = pause::among(app, page.queues.iter().map(|queue| queue.id).collect()).await?;
             let show = |name: &str| ask(app, Command::Settings(SettingsCommand::Show { name: name.into() }));
             let shows: Vec<_> = page.queues.iter().map(|queue| show(&queue.name)).collect();
-            for (reply, queue) in try_join_all(shows).await?.into_iter().zip(page.queues) {
+            let declared =
+                exchanges::declarations(app, page.queues.iter().map(|queue| queue.name.clone()).collect()).await?;
+            for ((reply, queue), declaration) in try_join_all(shows).await?.into_iter().zip(page.queues).zip(declared) {
                 let Reply::Settings(report) = reply else { return Err(Problem::unexpected_reply()) };
-                states
-                    .extend(report.own.map(|own| (queue.name, QueueState { own, paused: paused.contains(&queue.id) })));
+                if let Some(own) = report.own.filter(|_| declaration.as_ref().is_none_or(|it| !it.exclusive)) {
+                    let mut state = QueueState { own, paused: paused.contains(&queue.id), declaration };
+                    state.drop_implied(&queue.name);
+                    states.insert(queue.name, state);
+                }
             }
         }
     }
@@ -80,9 +94,17 @@ pub(super) fn address(scheme: &str, name: &str) -> String {
     }
 }
 
-/// Returns a TOML table that begins with the name.
-pub(super) fn table(definition: Definition) -> String {
+/// Returns a TOML table that begins with the name, unless every broker has the definition.
+pub(super) fn table(definition: Definition) -> Option<String> {
     let (kind, name, fields) = match definition {
+        Definition::User(..) => return None,
+        Definition::Vhost(host) if host == vhosts::definition("/".into(), &VhostArguments::default()) => return None,
+        Definition::Exchange(exchange) if split_host(&exchange.name).1.starts_with("amq.") => return None,
+        Definition::Vhost(host) => ("vhost", host.name.clone(), limits_of(&host)),
+        Definition::Exchange(exchange) => ("exchange", exchange.name.clone(), fields_of(exchanges::shape(exchange))),
+        Definition::Binding(binding) => {
+            ("binding", binding.source.clone(), fields_of(exchanges::binding_shape(binding)))
+        }
         Definition::Queue(name, state) => ("queue", address("queue", &name), state.fields()),
         Definition::Topic(name) => ("topic", address("topic", &name), Map::new()),
         Definition::Subscription(subscription, state) => {
@@ -99,13 +121,18 @@ pub(super) fn table(definition: Definition) -> String {
         Definition::Forward(rule) => ("forward", rule.name.clone(), fields_of(forwards::shape(rule))),
         Definition::Bridge(bridge) => ("bridge", bridge.name.clone(), network::bridge_fields(*bridge)),
     };
-    let lines = [("name".into(), name.into())].into_iter().chain(fields).filter(|(_, value)| !value.is_null()).map(
+    let first = if kind == "binding" { "source" } else { "name" };
+    let lines = [(first.into(), name.into())].into_iter().chain(fields).filter(|(_, value)| !value.is_null()).map(
         |(key, value)| {
             // TOML has no integers beyond 2^63.
             format!("{key} = {}\n", toml::Value::try_from(&value).unwrap_or_else(|_| value.to_string().into()))
         },
     );
-    format!("[[{kind}]]\n{}", lines.collect::<String>())
+    Some(format!("[[{kind}]]\n{}", lines.collect::<String>()))
+}
+
+pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Value> {
+    fields_of(VhostArguments { max_connections: host.max_connections, max_queues: host.max_queues })
 }
 
 impl QueueState {
@@ -114,6 +141,13 @@ impl QueueState {
         // The queue overrides an address pattern with "none", and TOML has no null.
         fields.values_mut().filter(|value| value.is_null()).for_each(|value| *value = "".into());
         fields.extend(self.paused.then(|| ("paused".into(), true.into())));
+        if let Some(it) = &self.declaration {
+            let arguments = exchanges::show_arguments(&it.arguments);
+            fields.insert(
+                "declaration".into(),
+                json!({ "durable": it.durable, "auto_delete": it.auto_delete, "arguments": arguments }),
+            );
+        }
         fields
     }
 }

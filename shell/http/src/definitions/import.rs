@@ -1,18 +1,20 @@
 //! Compares definitions with those of the broker, and applies the differences.
 
-use super::export::address;
+use super::export::{address, limits_of};
 use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
+use crate::access::Caller;
 use crate::api::App;
 use crate::forwards;
 use crate::operations::Progress;
 use crate::problem::Problem;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use packhorse_access::{Access, Role, User, Users};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{
     Command, ForwardingRule, MessageCommand, NetworkCommand, Reply, RoutingCommand, SettingsCommand, TopicCommand,
     TopicReply,
 };
-use packhorse_model::{PolicySetting, SortedMap, SortedSet};
+use packhorse_model::{PolicySetting, SortedMap, SortedSet, host_of, split_host};
 use serde_json::Map;
 
 fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
@@ -22,7 +24,8 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
             fields.insert("paused".into(), state.paused.into());
             fields
         }
-        Definition::Topic(_) => Map::new(),
+        Definition::Topic(_) | Definition::Exchange(_) | Definition::Binding(_) | Definition::User(..) => Map::new(),
+        Definition::Vhost(host) => limits_of(host),
         Definition::Forward(rule) => fields_of(forwards::shape(rule.clone())),
         Definition::Bridge(bridge) => {
             let mut fields = crate::network::bridge_fields((**bridge).clone());
@@ -48,14 +51,29 @@ pub(super) struct Change {
 pub(super) fn plan(
     wanted: Vec<(usize, Definition)>,
     current: Vec<Definition>,
+    access: &Access,
 ) -> Result<(Vec<Change>, Imported), Problem> {
-    check_rules(&wanted, &current)?;
+    check_rules(&wanted, &current).and(check_references(&wanted, &current))?;
     let current: SortedMap<_, _> = current.into_iter().map(|definition| (definition.identity(), definition)).collect();
     let (mut changes, mut summary) = (Vec::new(), Imported::default());
-    for (line, definition) in wanted {
+    let roles =
+        wanted.iter().filter_map(|(_, it)| if let Definition::User(_, user) = it { Some(user.role) } else { None });
+    if access.is_open() && roles.map(|role| role == Role::Admin).max() == Some(false) {
+        let remedy = "add one with `packhorse user add NAME --role admin --data DIR`";
+        summary.warnings.push(format!("the users make a login necessary, and none is an administrator; {remedy}"));
+    }
+    for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
-        if existing == Some(&definition) {
+        if let Definition::Queue(name, new) = &mut definition {
+            if let (Some(Definition::Queue(_, old)), None) = (existing, &new.declaration) {
+                new.declaration.clone_from(&old.declaration);
+            }
+            new.drop_implied(name);
+        }
+        let is_kept = matches!(&definition, Definition::User(name, _) if access.user(name).is_some());
+        summary.warnings.extend(is_kept.then(|| format!("line {line}: {identity} exists, and stays as it is")));
+        if is_kept || existing == Some(&definition) {
             summary.unchanged += 1;
             continue;
         }
@@ -82,11 +100,40 @@ fn check_rules(wanted: &[(usize, Definition)], current: &[Definition]) -> Result
     }
 }
 
+/// Fails if a virtual host or an end of a binding is neither in the document nor at the broker.
+fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> Result<(), Problem> {
+    let known = SortedSet::from_iter(current.iter().chain(wanted.iter().map(|(_, it)| it)).map(Definition::identity));
+    let host = |name: &str| (!split_host(name).0.is_empty()).then(|| format!("vhost {:?}", host_of(name)));
+    let exchange = |name: &str| {
+        if split_host(name).1.starts_with("amq.") { host(name) } else { Some(format!("exchange {name:?}")) }
+    };
+    for (line, definition) in wanted {
+        let needed = match definition {
+            Definition::Queue(name, _) => [host(name), None],
+            Definition::Exchange(it) => [host(&it.name), None],
+            Definition::Binding(it) if it.to_exchange => [exchange(&it.source), exchange(&it.destination)],
+            Definition::Binding(it) => [exchange(&it.source), Some(format!("queue {:?}", it.destination))],
+            _ => continue,
+        };
+        if let Some(missing) = needed.into_iter().flatten().find(|it| !known.contains(it)) {
+            return Err(Problem::conflict(
+                "definition-conflict",
+                format!("line {line}: there is no {missing}; nothing was imported"),
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> {
     match (existing, wanted) {
         (Definition::Subscription(old, _), Definition::Subscription(new, _)) if old != new => {
             Some("exists with another topic, selector or mode; delete it first")
         }
+        (Definition::Queue(_, old), Definition::Queue(_, new)) if old.declaration != new.declaration => {
+            Some("exists with another declaration; delete it first")
+        }
+        (_, Definition::Exchange(_)) => Some("exists with other properties; delete it first"),
         (_, Definition::Bridge(bridge)) if bridge.user.is_some() && bridge.password.is_none() => {
             Some("has a user, so changing it needs the password too")
         }
@@ -94,13 +141,19 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
     }
 }
 
-/// Bridges and rules come last, because they would create queues with default settings. A bridge would also empty those
-/// that are to be paused.
-pub(super) async fn apply(app: &App, changes: Vec<Change>, progress: &Progress) -> Result<(), Problem> {
-    let (bridges, others): (Vec<_>, _) = changes
-        .into_iter()
-        .partition(|change| matches!(change.definition, Definition::Bridge(_) | Definition::Forward(_)));
-    for changes in [others, bridges] {
+/// Bridges and rules follow the queues, because they would create those with default settings. A bridge would also empty
+/// those that are to be paused. Users come last, because the first one ends the rights of an anonymous caller.
+pub(super) async fn apply(app: &App, caller: Caller, changes: Vec<Change>, progress: &Progress) -> Result<(), Problem> {
+    let (mut phases, mut users) = (<[Vec<Change>; 3]>::default(), Vec::new());
+    for change in changes {
+        match change.definition {
+            Definition::User(name, user) => users.push((name, *user)),
+            Definition::Vhost(_) => phases[0].push(change),
+            Definition::Bridge(_) | Definition::Forward(_) | Definition::Binding(_) => phases[2].push(change),
+            _ => phases[1].push(change),
+        }
+    }
+    for changes in phases {
         let run = |change: Change| async move {
             if !progress.may_continue() {
                 return Ok::<_, Problem>(());
@@ -118,12 +171,31 @@ pub(super) async fn apply(app: &App, changes: Vec<Change>, progress: &Progress) 
         };
         stream::iter(changes).map(Ok).try_for_each_concurrent(CONCURRENT, run).await?;
     }
-    Ok(())
+    if users.is_empty() || !progress.may_continue() {
+        return Ok(());
+    }
+    let add = |all: &mut Users, (name, user): (String, User)| all.add(&name, user.id).map(|new| *new = user);
+    crate::users::edit(caller, move |all| users.into_iter().try_for_each(|user| add(all, user))).await
 }
 
 impl Change {
+    pub(super) fn adds_user(&self) -> bool {
+        matches!(self.definition, Definition::User(..))
+    }
+
     async fn apply(self, app: &App) -> Result<(), Problem> {
         match self.definition {
+            Definition::User(..) => unreachable!("users are added together"),
+            Definition::Vhost(host) => forwards::ask(app, RoutingCommand::HostPut(host)).await.map(drop),
+            Definition::Exchange(exchange) => forwards::ask(app, RoutingCommand::ExchangePut(exchange)).await.map(drop),
+            Definition::Binding(binding) => forwards::ask(app, RoutingCommand::Bind(binding)).await.map(drop),
+            Definition::Queue(name, state)
+                if self.is_new
+                    && let Some(declaration) = state.declaration.clone() =>
+            {
+                forwards::ask(app, RoutingCommand::QueueDeclare(name.clone(), declaration)).await?;
+                if state.paused || state.own.iter().next().is_some() { update(app, name, state).await } else { Ok(()) }
+            }
             Definition::Queue(name, state) if self.is_new => {
                 ask(app, Command::Settings(SettingsCommand::Declare { name: address("queue", &name), own: state.own }))
                     .await?;
@@ -148,8 +220,10 @@ impl Change {
 }
 
 async fn update(app: &App, name: String, state: QueueState) -> Result<(), Problem> {
+    let mut set = state.implied(&name);
+    state.own.iter().for_each(|(setting, value)| set.set(setting.name, value).expect("a patch holds valid values"));
     let unset = PolicySetting::ALL.iter().map(|setting| setting.name.into()).collect();
-    ask(app, Command::Settings(SettingsCommand::Update { name: name.clone(), set: state.own, unset })).await?;
+    ask(app, Command::Settings(SettingsCommand::Update { name: name.clone(), set, unset })).await?;
     pause(app, name, state.paused).await
 }
 

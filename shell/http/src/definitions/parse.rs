@@ -2,14 +2,17 @@
 
 use super::{Definition, QueueState};
 use crate::arguments::Arguments;
+use crate::exchanges::DeclarationArguments;
 use crate::topics::subscription_definition;
 use crate::upload::BOM;
 use crate::values::{find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of};
-use crate::{check_tls_files, has_credentials, parse_bridge};
-use packhorse_api::routing::ForwardArguments;
+use crate::{check_tls_files, exchanges, has_credentials, parse_bridge, vhosts};
+use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use packhorse_api::topics::SubscriptionArguments;
+use packhorse_api::users::UserArguments;
 use packhorse_broker::Selector;
 use packhorse_model::{Address, Pattern, SettingKind};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use toml::Spanned;
@@ -45,7 +48,7 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
 }
 
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
-    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]] or [[bridge]]";
+    const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
     let text = str::from_utf8(bytes).map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
     let syntax = toml::Deserializer::parse(text).map_err(|error| (offset(&error), error.message().to_string()))?;
@@ -62,6 +65,10 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
                 "topic" => table.topic(),
                 "subscription" => table.subscription(),
                 "forward" => table.forward(),
+                "vhost" => table.vhost(),
+                "exchange" => table.exchange(),
+                "binding" => table.binding(),
+                "user" => table.user(),
                 "bridge" => table.bridge(),
                 _ => Err((start, format!("unknown table {kind}; {EXPECTED}"))),
             };
@@ -101,7 +108,49 @@ impl Table {
     }
 
     fn queue(mut self) -> Result<Definition, Mistake> {
-        Ok(Definition::Queue(self.take("name", queue_name)?, self.state()?))
+        let name = self.take("name", queue_name)?;
+        let read = |value: Spanned<Value>| {
+            let given = DeclarationArguments::deserialize(value.get_ref()).map_err(|error| error.to_string());
+            let declaration = given.and_then(|it| it.read().map_err(|problem| problem.detail)?.normalized(&name));
+            declaration.map(|it| it.0).map_err(|why| (value.span().start, format!("declaration: {why}")))
+        };
+        let declaration = self.fields.remove("declaration").map(read).transpose()?;
+        Ok(Definition::Queue(name, QueueState { declaration, ..self.state()? }))
+    }
+
+    /// Returns the string under `key`, and the other keys as the body of a request.
+    fn split<T: Arguments>(&mut self, key: &str) -> Result<(String, T), Mistake> {
+        Ok((
+            self.take(key, |name| Ok(name.into()))?,
+            T::from_object(self.object()).map_err(|it| self.locate(it.detail))?,
+        ))
+    }
+
+    fn vhost(mut self) -> Result<Definition, Mistake> {
+        let host = self.split::<VhostArguments>("name").map(|(name, given)| vhosts::definition(name, &given))?;
+        host.check().map(|()| Definition::Vhost(host)).map_err(|why| self.locate(why))
+    }
+
+    fn exchange(mut self) -> Result<Definition, Mistake> {
+        let (name, given) = self.split::<ExchangeArguments>("name")?;
+        exchanges::definition(name, given).normalized().map(Definition::Exchange).map_err(|why| self.locate(why))
+    }
+
+    fn binding(mut self) -> Result<Definition, Mistake> {
+        let (source, given) = self.split::<Binding>("source")?;
+        exchanges::binding_definition(source, given).map(Definition::Binding).map_err(|it| self.locate(it.detail))
+    }
+
+    fn user(mut self) -> Result<Definition, Mistake> {
+        let read =
+            |text: &str| packhorse_auth::import_hash(text).ok_or("must be as `packhorse import` writes it".into());
+        let hash = self.fields.contains_key("password_hash").then(|| self.take("password_hash", read)).transpose()?;
+        let ((name, given), mut scratch) =
+            (self.split::<UserArguments>("name")?, packhorse_access::Users::new([0; 32]));
+        let user = scratch.add(&name, packhorse_auth::new_user_id()).map_err(|error| self.locate(error.text))?;
+        user.password = hash;
+        crate::users::shapes::apply(given, user).map_err(|error| self.locate(error.text))?;
+        Ok(Definition::User(name, user.clone().into()))
     }
 
     fn topic(mut self) -> Result<Definition, Mistake> {
@@ -133,8 +182,7 @@ impl Table {
     }
 
     fn forward(mut self) -> Result<Definition, Mistake> {
-        let name = self.take("name", |name| Ok(name.to_string()))?;
-        let arguments = ForwardArguments::from_object(self.object()).map_err(|problem| self.locate(problem.detail))?;
+        let (name, arguments) = self.split::<ForwardArguments>("name")?;
         crate::forwards::definition(name, arguments)
             .normalized()
             .map(Definition::Forward)

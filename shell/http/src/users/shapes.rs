@@ -50,7 +50,7 @@ pub(super) fn describe(arguments: &UserArguments) -> String {
     serde_json::to_string(&UserArguments { password, ..arguments.clone() }).expect("all keys are strings")
 }
 
-pub(super) fn apply(arguments: UserArguments, user: &mut packhorse_access::User) -> Result<(), Error> {
+pub(crate) fn apply(arguments: UserArguments, user: &mut packhorse_access::User) -> Result<(), Error> {
     user.role = arguments.role.map_or(Ok(user.role), |role| role.parse())?;
     if let Some(permissions) = arguments.permissions {
         user.permissions = Some(BTreeMap::new());

@@ -41,7 +41,7 @@ fn a_bad_line_is_named_before_any_change() {
         ("[[queue]]\nname = '/queues/good'", "line 3: queue \"good\" is already defined in line 1"),
         ("[[queue]]\nname = ''", "line 4: name: "),
         ("[[topic]]\nname = 'a.#'", "line 4: name: "),
-        ("[[exchange]]", "line 3: unknown table exchange"),
+        ("[[shovel]]", "line 3: unknown table shovel"),
         ("[topic]\nname = 'x'", "line 3: expected [[queue]]"),
         ("[[subscription]]\nname = 's'\ntopic = 't'\nselector = 'a ='", "line 6: selector: "),
         ("[[subscription]]\nname = 's'\ntopic = 't'\nno_local = true", "line 6: no_local"),
