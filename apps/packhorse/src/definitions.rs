@@ -24,7 +24,7 @@ pub(crate) enum Verb {
     },
     /// Create what is missing and update what differs; a bad line is reported before anything is changed
     Import {
-        /// TOML file, or - for standard input
+        /// TOML file, RabbitMQ's definitions.json, or - for standard input
         #[arg(default_value = "-")]
         file: PathBuf,
         /// Only show what would change
@@ -45,7 +45,12 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             sink.finish()
         }
         Verb::Import { file, dry_run, online } => {
-            let document = input::read_text(file)?;
+            let mut document = input::read_text(file)?;
+            if packhorse_import::rabbitmq::is_json(document.as_bytes()) {
+                let translation = crate::import::from_rabbitmq(file, document.as_bytes())?;
+                translation.omissions.iter().for_each(|omission| errln!("packhorse: warning: {}", escape(omission)));
+                document = translation.definitions;
+            }
             let reply = operation::begin(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document)?;
             let Answer::<Imported> { mut json, body: summary, .. } = reply.decode()?;
             if let Some(id) = &summary.operation {

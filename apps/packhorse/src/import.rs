@@ -3,14 +3,16 @@
 use crate::output::escape;
 use crate::{CommandResult, End, input};
 use clap::Args;
-use packhorse_import::{Omission, translate};
+use packhorse_import::{Omission, rabbitmq, translate};
 use packhorse_runtime::{Effective, ServeConfig};
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
 pub(crate) struct Import {
-    /// The activemq.xml of Classic or the broker.xml of Artemis, or - for standard input
+    /// The activemq.xml of Classic, the broker.xml of Artemis or the definitions.json of RabbitMQ, or - for standard input
     file: PathBuf,
     /// Directory for packhorse.toml and definitions.toml
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -33,22 +35,52 @@ fn check(configuration: &str) -> Result<(), String> {
     read.and_then(|()| ServeConfig::check_ranges(&effective)).map_err(|mistake| mistake.0)
 }
 
+fn refused(file: &Path, why: &str) -> End {
+    End::Refused(format!("{}: {}", file.display(), escape(why)))
+}
+
+pub(crate) fn from_rabbitmq(file: &Path, content: &[u8]) -> Result<rabbitmq::Translation, End> {
+    rabbitmq::translate(content, &packhorse_http::check_definitions).map_err(|why| refused(file, &why))
+}
+
+impl Import {
+    /// Writes files, given their names and texts, and returns their paths.
+    fn write<const N: usize>(&self, files: [(&str, &str); N], mode: u32) -> Result<[PathBuf; N], End> {
+        let paths = files.map(|(name, _)| self.out.join(name));
+        if let Some(path) = paths.iter().find(|path| path.exists() && !self.force) {
+            return Err(End::Refused(format!(
+                "{} exists; choose another --out, or replace it with --force",
+                path.display()
+            )));
+        }
+        for (path, (_, text)) in paths.iter().zip(files) {
+            // An existing file would keep its mode. If it stays, the creation fails.
+            drop(fs::remove_file(path));
+            let create = || fs::File::options().write(true).create_new(true).mode(mode).open(path);
+            let written = fs::create_dir_all(&self.out).and_then(|()| create()?.write_all(text.as_bytes()));
+            written.map_err(|error| End::Refused(format!("cannot write {}: {error}", path.display())))?;
+        }
+        Ok(paths)
+    }
+}
+
 pub(crate) fn run(import: &Import) -> CommandResult {
-    let refused = |why: String| End::Refused(format!("{}: {}", import.file.display(), escape(&why)));
+    let content = input::read(&import.file)?;
+    if rabbitmq::is_json(&content) {
+        let rabbitmq::Translation { definitions, omissions } = from_rabbitmq(&import.file, &content)?;
+        let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
+        omissions.iter().for_each(|omission| outln!("{}", escape(omission)));
+        outln!("wrote {}; left out or changed: {}", path.display(), omissions.len());
+        outln!("next: packhorse definitions import {}", path.display());
+        return Ok(());
+    }
     let properties = import.define.iter().cloned().collect();
-    let translation = translate(&input::read(&import.file)?, &properties, &check).map_err(refused)?;
-    check(&translation.configuration).map_err(refused)?;
-    let paths = ["packhorse.toml", "definitions.toml"].map(|name| import.out.join(name));
-    if let Some(path) = paths.iter().find(|path| path.exists() && !import.force) {
-        return Err(End::Refused(format!(
-            "{} exists; choose another --out, or replace it with --force",
-            path.display()
-        )));
-    }
-    for (path, text) in paths.iter().zip([&translation.configuration, &translation.definitions]) {
-        let written = fs::create_dir_all(&import.out).and_then(|()| fs::write(path, text));
-        written.map_err(|error| End::Refused(format!("cannot write {}: {error}", path.display())))?;
-    }
+    let translation = translate(&content, &properties, &check).map_err(|why| refused(&import.file, &why))?;
+    check(&translation.configuration).map_err(|why| refused(&import.file, &why))?;
+    let paths = import.write(
+        [("packhorse.toml", &translation.configuration), ("definitions.toml", &translation.definitions)],
+        0o666,
+    )?;
     for Omission { line, what, reason } in &translation.omissions {
         outln!("line {line}: {}: {}", escape(what), escape(reason));
     }

@@ -84,7 +84,7 @@ pub fn import_hash(text: &str) -> Option<PasswordHash> {
 }
 
 /// Returns whether `text` is a valid imported hash of `password`.
-pub fn matches_imported(password: &str, text: &str) -> bool {
+fn matches_imported(password: &str, text: &str) -> bool {
     let Some(stored) = decode_imported(text) else { return false };
     let (expected, salted) = (&stored[4..], [&stored[..4], password.as_bytes()].concat());
     let actual = if expected.len() == 32 { Sha256::digest(salted).to_vec() } else { Sha512::digest(salted).to_vec() };

@@ -4,6 +4,8 @@ mod export;
 mod import;
 mod parse;
 
+pub use parse::check_definitions;
+
 use crate::api::{App, Shared, StatusAnswer, ready};
 use crate::erased::blocking;
 use crate::messages::QueueHandle;

@@ -6,6 +6,7 @@ mod artemis;
 mod classic;
 mod forwarding;
 mod output;
+pub mod rabbitmq;
 mod reasons;
 mod source;
 
@@ -68,6 +69,9 @@ pub fn translate(file: &[u8], properties: &BTreeMap<String, String>, check: Chec
 /// # Panics
 /// If a result is not TOML.
 pub fn fuzz(file: &[u8]) {
+    if let Ok(translation) = rabbitmq::translate(file, &|_| Ok(())) {
+        assert!(translation.definitions.parse::<toml::Table>().is_ok());
+    }
     if let Ok(Translation { configuration, definitions, .. }) = translate(file, &BTreeMap::new(), &|_| Ok(())) {
         assert!(configuration.parse::<toml::Table>().is_ok() && definitions.parse::<toml::Table>().is_ok());
     }

@@ -47,6 +47,14 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
     Ok(Document { definitions, warnings: warnings.into_iter().map(locate).collect() })
 }
 
+/// Checks each table of a document of definitions by itself.
+///
+/// # Errors
+/// The first mistake, without its line.
+pub fn check_definitions(document: &str) -> Result<(), String> {
+    tables(document.as_bytes(), &mut Vec::new()).map(drop).map_err(|(_, why)| why)
+}
+
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
     let text = str::from_utf8(bytes).map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;

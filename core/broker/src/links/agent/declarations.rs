@@ -209,6 +209,7 @@ fn compare(name: &str, new: &DeclaredQueue, old: Option<DeclaredQueue>) -> Resul
     both.iter()
         .flat_map(|it| &it.arguments)
         .filter(|(key, _)| key.starts_with("x-") && key != CONSUMER_TIMEOUT)
+        .filter(|(key, _)| new.argument(key) != old.effective(key))
         .try_for_each(|(key, _)| check_equivalent("queue", name, key, both.map(|it| it.argument(key))))
 }
 

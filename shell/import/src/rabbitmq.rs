@@ -1,0 +1,227 @@
+//! Translates RabbitMQ's `definitions.json`.
+
+mod users;
+
+use crate::{Check, source};
+use packhorse_model::{host_prefix, split_host};
+use regex_lite::Regex;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+
+const TRANSLATED: [&str; 8] =
+    ["vhosts", "users", "permissions", "topic_permissions", "policies", "queues", "exchanges", "bindings"];
+/// The keys of a policy that are also arguments of a queue.
+const QUEUE_POLICY: [&str; 9] = [
+    "message-ttl",
+    "expires",
+    "max-length",
+    "max-length-bytes",
+    "overflow",
+    "delivery-limit",
+    "consumer-timeout",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+];
+
+/// The result of [`translate`].
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// The input of `packhorse definitions import`. It has the password hashes.
+    pub definitions: String,
+    /// What was left out or changed, each with the reason.
+    pub omissions: Vec<String>,
+}
+
+struct Translator<'a> {
+    check: Check<'a>,
+    result: Translation,
+    /// The kind and full name of all that was translated.
+    defined: BTreeSet<(&'static str, String)>,
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn object(value: &Value) -> Map<String, Value> {
+    value.as_object().cloned().unwrap_or_default()
+}
+
+/// The export of a single virtual host does not name it.
+fn host(item: &Value) -> &str {
+    item["vhost"].as_str().unwrap_or("/")
+}
+
+fn full_name(item: &Value, field: &str) -> String {
+    host_prefix(host(item)) + text(&item[field])
+}
+
+fn describe(kind: &str, item: &Value) -> String {
+    format!("{kind} {:?} in vhost {:?}", text(&item["name"]), host(item))
+}
+
+/// Returns whether a file is JSON rather than XML or TOML.
+pub fn is_json(file: &[u8]) -> bool {
+    source::decode(file).is_ok_and(|text| text.trim_start().starts_with('{'))
+}
+
+/// Translates a file. `check` says why a document of definitions would be refused.
+///
+/// # Errors
+/// The file is not JSON, or has none of RabbitMQ's lists.
+pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
+    let root: Value = serde_json::from_str(&source::decode(file)?).map_err(|error| format!("invalid JSON: {error}"))?;
+    if let Some(key) = TRANSLATED.iter().find(|key| !root[key].is_array() && !root[key].is_null()) {
+        return Err(format!("{key} must be a list"));
+    } else if TRANSLATED.iter().all(|key| root[key].is_null()) {
+        return Err(format!("the file must have one of the lists {}", TRANSLATED.join(", ")));
+    }
+    let mut translator = Translator { check, result: Translation::default(), defined: BTreeSet::new() };
+    translator.hosts(&root);
+    let policies = Vec::from_iter(list(&root["policies"]).iter().filter_map(|policy| translator.policy(policy)));
+    list(&root["queues"]).iter().for_each(|queue| translator.queue(queue, &policies));
+    list(&root["exchanges"]).iter().for_each(|exchange| translator.exchange(exchange));
+    list(&root["bindings"]).iter().for_each(|binding| translator.binding(binding));
+    list(&root["users"]).iter().for_each(|user| users::translate(&mut translator, &root, user));
+    for (key, items) in root.as_object().into_iter().flatten().filter(|(key, _)| !TRANSLATED.contains(&key.as_str())) {
+        for item in list(items).iter().filter(|item| item["component"] != "vhost-limits") {
+            let kind = item["component"].as_str().unwrap_or(key);
+            let why = if kind == "shovel" || kind.starts_with("federation") {
+                "define a bridge instead"
+            } else {
+                "it has no counterpart"
+            };
+            translator.omit(&describe(kind, item), why);
+        }
+    }
+    Ok(translator.result)
+}
+
+impl Translator<'_> {
+    fn omit(&mut self, what: &str, why: &str) {
+        self.result.omissions.push(format!("{what}: {why}"));
+    }
+
+    /// Adds a table if the broker would accept it.
+    fn define(&mut self, kind: &'static str, identity: String, what: &str, fields: &Value) {
+        if self.defined.contains(&(kind, identity.clone())) {
+            return self.omit(what, "it is repeated");
+        }
+        let given = object(fields).into_iter().filter(|(_, value)| !value.is_null());
+        let lines = given.map(|(key, value)| toml::Value::try_from(value).map(|value| format!("{key} = {value}\n")));
+        let table = lines.collect::<Result<String, _>>().map(|lines| format!("[[{kind}]]\n{lines}\n"));
+        match table.map_err(|error| error.to_string()).and_then(|table| (self.check)(&table).and(Ok(table))) {
+            Ok(table) if table.contains('\u{fffd}') => self.omit(what, "it must be UTF-8"),
+            Ok(table) => {
+                self.result.definitions += &table;
+                self.defined.insert((kind, identity));
+            }
+            Err(why) => self.omit(what, &why),
+        }
+    }
+
+    fn hosts(&mut self, root: &Value) {
+        let named =
+            ["queues", "exchanges", "bindings", "permissions"].iter().flat_map(|key| list(&root[key])).map(host);
+        for name in BTreeSet::from_iter(list(&root["vhosts"]).iter().map(|it| text(&it["name"])).chain(named)) {
+            let own = list(&root["vhosts"]).iter().filter(|it| it["name"] == name).map(|it| &it["limits"]);
+            let parameters =
+                list(&root["parameters"]).iter().filter(|it| it["component"] == "vhost-limits" && host(it) == name);
+            let limits = Vec::from_iter(own.chain(parameters.map(|it| &it["value"])));
+            let [connections, queues] =
+                ["max-connections", "max-queues"].map(|key| limits.iter().find_map(|it| it[key].as_u64()));
+            let fields = json!({ "name": name, "max_connections": connections, "max_queues": queues });
+            self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
+        }
+    }
+
+    fn policy<'v>(&mut self, policy: &'v Value) -> Option<(Regex, &'v Value)> {
+        let what = describe("policy", policy);
+        let pattern =
+            Regex::new(text(&policy["pattern"])).map_err(|error| self.omit(&what, &error.to_string())).ok()?;
+        for key in object(&policy["definition"]).keys() {
+            let is_known = QUEUE_POLICY.contains(&key.as_str());
+            let why = if is_known {
+                "applies only to the queues in this file"
+            } else {
+                "is left out, because it has no counterpart"
+            };
+            self.omit(&what, &format!("{key} {why}"));
+        }
+        Some((pattern, policy))
+    }
+
+    fn queue(&mut self, queue: &Value, policies: &[(Regex, &Value)]) {
+        let mut arguments = object(&queue["arguments"]);
+        arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());
+        let kind = queue["arguments"]["x-queue-type"].as_str().or(queue["type"].as_str()).unwrap_or("classic");
+        // The host's default type shows as an argument, which its clients do not give.
+        arguments.remove("x-queue-type");
+        arguments.insert("queue-type".into(), kind.trim_start_matches("rabbit_").trim_end_matches("_queue").into());
+        let applies = |(pattern, policy): &&(Regex, &Value)| {
+            let to = policy["apply-to"].as_str().unwrap_or("all");
+            host(policy) == host(queue)
+                && (matches!(to, "all" | "queues") || to.starts_with(kind))
+                && pattern.is_match(text(&queue["name"]))
+        };
+        if let Some((_, policy)) =
+            policies.iter().filter(applies).max_by_key(|(_, it)| it["priority"].as_i64().unwrap_or(0))
+        {
+            arguments.extend(
+                object(&policy["definition"]).into_iter().filter(|(key, _)| QUEUE_POLICY.contains(&key.as_str())),
+            );
+        }
+        let declaration = json!({ "durable": queue["durable"] != false, "auto_delete": queue["auto_delete"] == true, "arguments": arguments });
+        let name = full_name(queue, "name");
+        self.define(
+            "queue",
+            name.clone(),
+            &describe("queue", queue),
+            &json!({ "name": format!("queue://{name}"), "declaration": declaration }),
+        );
+    }
+
+    fn exchange(&mut self, exchange: &Value) {
+        let (arguments, delayed) = (&exchange["arguments"], exchange["type"] == "x-delayed-message");
+        let (name, what) = (full_name(exchange, "name"), describe("exchange", exchange));
+        if text(&exchange["name"]).is_empty() || text(&exchange["name"]).starts_with("amq.") {
+            return;
+        }
+        for key in
+            object(arguments).keys().filter(|key| !matches!(key.as_str(), "alternate-exchange" | "x-delayed-type"))
+        {
+            self.omit(&what, &format!("its argument {key} is left out"));
+        }
+        let fields = json!({
+            "name": name, "type": if delayed { &arguments["x-delayed-type"] } else { &exchange["type"] }, "delayed": delayed,
+            "durable": exchange["durable"], "auto_delete": exchange["auto_delete"], "internal": exchange["internal"],
+            "alternate": arguments["alternate-exchange"].as_str().map(|other| host_prefix(host(exchange)) + other),
+        });
+        self.define("exchange", name, &what, &fields);
+    }
+
+    fn binding(&mut self, binding: &Value) {
+        let [source, destination] = ["source", "destination"].map(|field| full_name(binding, field));
+        let kind = if binding["destination_type"] == "exchange" { "exchange" } else { "queue" };
+        let what = format!("binding from {source:?} to {destination:?}");
+        let is_missing = |(kind, name): &(&'static str, &String)| {
+            !(*kind == "exchange" && users::PREDEFINED.contains(&split_host(name).1)
+                || self.defined.contains(&(kind, (*name).clone())))
+        };
+        if let Some((kind, name)) = [("exchange", &source), (kind, &destination)].into_iter().find(is_missing) {
+            return self.omit(&what, &format!("{kind} {name:?} is not imported"));
+        }
+        let mut arguments = object(&binding["arguments"]);
+        // TOML has no null. This is the encoded void value, which asks only that the header exists.
+        arguments.values_mut().filter(|value| value.is_null()).for_each(|value| *value = json!({ "base64": "Vg==" }));
+        let fields = json!({
+            "source": source, "destination": destination, "to_exchange": kind == "exchange", "key": text(&binding["routing_key"]),
+            "arguments": arguments,
+        });
+        self.define("binding", fields.to_string(), &what, &fields);
+    }
+}
