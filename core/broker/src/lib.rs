@@ -78,3 +78,6 @@ pub use packhorse_selector::Selector;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
 pub use shard::{Recovery, Shard};
+
+/// The version that clients of AMQP 0-9-1 are told, because they choose features by it.
+pub const RABBITMQ_VERSION: &str = "4.2.0";

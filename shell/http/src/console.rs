@@ -6,7 +6,7 @@
 mod actions;
 mod chart;
 mod client;
-mod form;
+pub(crate) mod form;
 mod format;
 mod history;
 mod layout;

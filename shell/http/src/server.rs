@@ -115,6 +115,7 @@ async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopp
     tokio::spawn(traces::export(Arc::clone(&app)));
     let (node, api) = (Arc::clone(&app.node), api::router(Arc::clone(&app), limits.request));
     tokio::spawn(crate::nodes::serve(Arc::clone(&app), api.clone()));
+    let api = crate::rabbitmq::router(Arc::clone(&app), api, limits.request);
     let router = console::start(app, api, limits.request);
     let mut slots = Slots::new(limits.connections);
     loop {

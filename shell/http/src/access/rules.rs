@@ -25,6 +25,10 @@ impl Rule {
         if cfg!(feature = "failpoints") && route.starts_with("/api/v1/failpoints") {
             return Some(Rule::Admin);
         }
+        // Its handler goes by the rules of the routes that do the same.
+        if crate::rabbitmq::has_route(route) {
+            return Some(Rule::Login);
+        }
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         RULES.iter().find(|rule| (rule.0, rule.1) == (method, route)).map(|rule| rule.2)
     }

@@ -2,12 +2,10 @@
 
 use super::form::url;
 use super::visit::Visit;
-use crate::access::login::ConsoleUser;
+use crate::internal::{self, unreadable};
 use crate::problem::Problem;
-use axum::http::{Method, Request, StatusCode, header};
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
-use packhorse_api::{Page, Response, problem};
+use axum::http::{Method, StatusCode};
+use packhorse_api::{Page, Response};
 use serde_json::Value;
 
 /// One page of a list.
@@ -20,22 +18,8 @@ pub(super) struct List<T> {
 impl Visit {
     /// `path` is relative to `/api/v1`. A null `body` is omitted.
     pub(super) async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Problem> {
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("/api/v1{path}"))
-            .header(header::CONTENT_TYPE, "application/json")
-            .extension(self.peer)
-            .extension(ConsoleUser(self.principal.clone()))
-            .body(if body.is_null() { String::new() } else { body.to_string() })
-            .map_err(|error| Problem::bad("invalid-parameter", error.to_string()))?;
-        let Ok(response) = TowerToHyperService::new(self.console.api.clone()).call(request).await;
-        let status = response.status();
-        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(unreadable)?;
-        let mut answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        if !status.is_success() {
-            let detail = problem::Problem::from_json(&answer).map(|problem| problem.detail);
-            return Err(Problem::new(status, "refused", detail.unwrap_or_else(|_| "the request is invalid".into())));
-        }
+        let (_, mut answer) =
+            internal::call(&self.console.api, (self.peer, &self.principal), method, path, body).await?;
         self.note_nodes(&answer);
         packhorse_api::nodes::widen(&mut answer);
         Ok(answer)
@@ -69,9 +53,4 @@ impl Visit {
         }
         Ok(items)
     }
-}
-
-fn unreadable(error: impl std::fmt::Display) -> Problem {
-    let detail = format!("the console cannot read the API's response: {error}; please report this");
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail)
 }

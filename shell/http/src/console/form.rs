@@ -40,7 +40,7 @@ pub(super) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Encodes a path segment or a parameter.
-pub(super) fn encode(text: &str) -> PercentEncode<'_> {
+pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
     utf8_percent_encode(text, RESERVED)
 }

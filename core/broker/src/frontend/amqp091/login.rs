@@ -10,8 +10,6 @@ use packhorse_amqp091::{MIN_FRAME_BYTES, Method, Table, Value};
 use packhorse_sasl::Mechanism;
 
 const HEARTBEAT_SECONDS: u16 = 60;
-/// Clients choose features by the version of RabbitMQ.
-const COMPATIBLE_VERSION: &str = "4.2.0";
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -47,7 +45,7 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
     let properties = Table::encode([
         ("capabilities", Value::Table(Table(&capabilities))),
         ("product", "Packhorse".into()),
-        ("version", COMPATIBLE_VERSION.into()),
+        ("version", crate::RABBITMQ_VERSION.into()),
         ("platform", concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into()),
         ("cluster_name", broker.env().config.broker_name.as_str().into()),
     ]);

@@ -1,0 +1,77 @@
+//! `/api/overview`, `/api/whoami`, `/api/vhosts` and `/api/connections`.
+
+use super::rates::MIN_INTERVAL;
+use super::{Call, lists, queues};
+use crate::console::form::encode;
+use crate::problem::Problem;
+use axum::http::{Method, StatusCode};
+use packhorse_access::Role;
+use packhorse_api::clients::{Connection, ConnectionPage};
+use packhorse_api::routing::VhostPage;
+use packhorse_api::status::Status;
+use packhorse_broker::RABBITMQ_VERSION;
+use serde_json::{Value, json};
+
+pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
+    let mut status: Status = call.get("/status").await?;
+    if call.server.rates.begin([("", &status.totals)]) {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        status = call.get("/status").await?;
+    }
+    let exchanges = crate::exchanges::all(call.app()).await?.len() + crate::vhosts::all(call.app()).await?.len();
+    Ok(json!({
+        "product_name": "Packhorse", "product_version": status.version, "rabbitmq_version": RABBITMQ_VERSION,
+        "management_version": RABBITMQ_VERSION, "node": status.name, "cluster_name": status.name, "rates_mode": "basic",
+        "exchange_types": (["direct", "fanout", "topic", "headers", "x-delayed-message"].map(|name| json!({ "name": name, "enabled": true }))),
+        "message_stats": call.server.rates.show("", &status.totals), "queue_totals": queues::depths(&status.totals),
+        "object_totals": {
+            "connections": status.connections, "channels": status.sessions, "consumers": status.totals.consumers,
+            "queues": status.queues, "exchanges": exchanges,
+        },
+    }))
+}
+
+pub(super) fn user(call: &Call) -> Value {
+    let tag = match call.role() {
+        Some(Role::Admin) => "administrator",
+        Some(Role::Viewer) => "monitoring",
+        _ => "management",
+    };
+    json!({ "name": call.caller.principal().user().map_or("guest", |name| name), "tags": [tag] })
+}
+
+pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
+    let all = call.list::<VhostPage>("/vhosts", "").await?;
+    Ok(all.iter().map(|host| json!({ "name": host.name, "default_queue_type": "classic", "tracing": false })).collect())
+}
+
+pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+    let old = crate::vhosts::all(call.app()).await?.into_iter().find(|host| host.name == name).unwrap_or_default();
+    let limits = json!({ "max_connections": old.max_connections, "max_queues": old.max_queues });
+    call.change(Method::PUT, &format!("/vhosts/{}", encode(name)), &limits).await
+}
+
+pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+    call.change(Method::DELETE, &format!("/vhosts/{}?force=true", encode(name)), &Value::Null).await
+}
+
+pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
+    let show = |Connection { id, client, protocol, vhost, encrypted, age_ms, sessions, blocked, .. }| {
+        let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
+        json!({
+            "name": format!("{} -> {id}", client.peer), "id": id, "node": id.split_once('@').map_or(&*call.app().node.name, |it| it.1),
+            "vhost": vhost.as_deref().unwrap_or("/"), "user": client.user, "peer_host": host, "peer_port": port.parse::<u16>().ok(),
+            "protocol": if protocol == "amqp-0-9-1" { "AMQP 0-9-1" } else { &protocol }, "ssl": encrypted, "type": "network", "channels": sessions,
+            "state": if blocked.blocked { "blocked" } else { "running" }, "connected_at": crate::node::wall_ms().saturating_sub_unsigned(age_ms),
+            "user_provided_name": client.container, "client_properties": { "connection_name": client.container },
+        })
+    };
+    Ok(call.list::<ConnectionPage>("/connections", "").await?.into_iter().map(show).collect())
+}
+
+pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+    let found = lists::find(connections(call).await?, "name", name)?;
+    let reason = call.reason.as_deref().or(call.body["reason"].as_str()).unwrap_or("Closed via management plugin");
+    let path = format!("/connections/{}?reason={}", encode(found["id"].as_str().unwrap_or_default()), encode(reason));
+    call.change(Method::DELETE, &path, &Value::Null).await
+}

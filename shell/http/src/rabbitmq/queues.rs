@@ -1,0 +1,94 @@
+//! `/api/queues`.
+
+use super::Call;
+use super::rates::MIN_INTERVAL;
+use crate::console::form::encode;
+use crate::exchanges::{DeclarationArguments, declarations, show_arguments};
+use crate::forwards::ask_as;
+use crate::problem::Problem;
+use axum::http::StatusCode;
+use packhorse_api::queues::{Counts, Queue, QueuePage};
+use packhorse_broker::{QueueDeclaration, RoutingCommand};
+use packhorse_model::{host_of, is_system_queue, split_host};
+use serde_json::{Map, Value, json};
+
+/// Delayed messages do not count, because RabbitMQ keeps them outside the queue.
+pub(super) fn depths(it: &Counts) -> Value {
+    let (ready, held) = (it.ready + it.moving, it.acquired + it.removing);
+    json!({ "messages": ready + held, "messages_ready": ready, "messages_unacknowledged": held })
+}
+
+pub(super) async fn fetch_one(call: &Call, name: &str) -> Result<Queue, Problem> {
+    call.get(&format!("/queues/{}", encode(&format!("queue://{name}")))).await
+}
+
+pub(super) async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Queue>, Problem> {
+    let mut all = call.list::<QueuePage>("/queues", prefix.unwrap_or_default()).await?;
+    all.retain(|queue| {
+        !is_system_queue(&queue.name) && prefix.is_none_or(|prefix| prefix == split_host(&queue.name).0)
+    });
+    Ok(all)
+}
+
+fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Value {
+    let all = declared.map(|it| show_arguments(&it.arguments)).unwrap_or_default();
+    let kind = all.get("x-queue-type").or(all.get("queue-type")).cloned().unwrap_or("classic".into());
+    let (arguments, policy): (Map<_, _>, Map<_, _>) = all.into_iter().partition(|(name, _)| name.starts_with("x-"));
+    let mut shown = json!({
+        "name": split_host(&queue.name).1, "vhost": host_of(&queue.name), "node": call.app().node.name, "type": kind,
+        "durable": declared.is_none_or(|it| it.durable), "auto_delete": declared.is_some_and(|it| it.auto_delete),
+        "exclusive": declared.is_some_and(|it| it.exclusive), "arguments": arguments, "effective_policy_definition": policy,
+        "state": if queue.counts.blocked_producers > 0 { "flow" } else { "running" }, "consumers": queue.counts.consumers,
+        "message_bytes": queue.counts.bytes, "message_stats": call.server.rates.show(&queue.name, &queue.counts),
+    });
+    depths(&queue.counts).as_object().into_iter().flatten().for_each(|(key, count)| shown[key] = count.clone());
+    shown
+}
+
+async fn show_all(call: &Call, queues: &[Queue]) -> Result<Vec<Value>, Problem> {
+    let declared = declarations(call.app(), queues.iter().map(|queue| queue.name.clone()).collect()).await?;
+    Ok(queues.iter().zip(declared).map(|(queue, declared)| show(call, queue, declared.as_ref())).collect())
+}
+
+pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
+    let prefix = call.scope(host).await?;
+    let mut all = fetch(call, prefix.as_deref()).await?;
+    if call.server.rates.begin(all.iter().map(|queue| (&*queue.name, &queue.counts))) {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        all = fetch(call, prefix.as_deref()).await?;
+    }
+    show_all(call, &all).await
+}
+
+pub(super) async fn get(call: &Call, name: &str) -> Result<Value, Problem> {
+    let mut queue = fetch_one(call, name).await?;
+    if call.server.rates.begin([(name, &queue.counts)]) {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        queue = fetch_one(call, name).await?;
+    }
+    Ok(show_all(call, &[queue]).await?.remove(0))
+}
+
+pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Problem> {
+    let arguments = call.arguments().into_iter().filter(|(name, _)| name.starts_with("x-")).collect();
+    let given = DeclarationArguments {
+        durable: Some(call.flag("durable", true)?),
+        auto_delete: call.flag("auto_delete", false)?,
+        arguments,
+    };
+    let status = fetch_one(call, &name).await.map_or(StatusCode::CREATED, |_| StatusCode::OK);
+    ask_as(call.app(), &call.caller, RoutingCommand::QueueDeclare(name, given.read()?)).await.and(Ok(status))
+}
+
+pub(super) async fn delete(call: &Call, name: String) -> Result<StatusCode, Problem> {
+    let (if_unused, if_empty) = (call.query.flag("if-unused")?, call.query.flag("if-empty")?);
+    fetch_one(call, &name).await?;
+    ask_as(call.app(), &call.caller, RoutingCommand::QueueDelete { name, if_unused, if_empty })
+        .await
+        .and(Ok(StatusCode::OK))
+}
+
+pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Problem> {
+    fetch_one(call, &name).await?;
+    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name)).await.and(Ok(StatusCode::OK))
+}
