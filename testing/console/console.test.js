@@ -6,7 +6,7 @@ import { Broker, PASSWORD, until } from "./broker.js";
 import { Console } from "./browser.js";
 
 const XID = "7:6f72646572:01";
-const SECTIONS = ["Overview", "Queues", "Topics", "Dead letters", "Transactions", "Network", "Connections", "Operations", "Settings"];
+const SECTIONS = ["Overview", "Queues", "Topics", "Exchanges", "Dead letters", "Transactions", "Network", "Connections", "Operations", "Settings"];
 
 const data = (content) => rhea.message.data_section(Buffer.from(content));
 const order = (id) => ({ body: JSON.stringify({ id, item: "saddle" }), application_properties: { id } });
@@ -169,6 +169,19 @@ test("queues and topics are searched, sorted and changed without JavaScript", as
   await ui.follow("prices");
   await act("Delete topic", "Delete");
   await ui.sees("There are no topics");
+  await ui.follow("Exchanges");
+  await act("Create a virtual host", "Create", { Name: "shop", "Queue limit": "5" });
+  await ui.sees("vhost:shop.amq.topic");
+  await act("Delete", "Delete");
+  await act("Create an exchange", "Create", { Name: "events" });
+  await ui.follow("events");
+  await act("Add a binding", "Bind", { Destination: "..", "Routing key": "order.new" });
+  await ui.submit("Show its queues", { "Routing key": "order.new" });
+  await ui.sees("reaches queue");
+  await act("Unbind", "Unbind");
+  await ui.sees("The exchange has no bindings");
+  await act("Delete exchange", "Delete");
+  await ui.sees("Exchange deleted");
 });
 
 test("a viewer can change nothing", async (t) => {
@@ -238,6 +251,8 @@ test("markup in names, properties and bodies stays text", async (t) => {
   await ui.inspect("topics");
   await walk(markup);
   await ui.inspect("topic");
+  await ui.follow("Exchanges");
+  await ui.inspect("exchanges");
   await walk("Dead letters", "Browse", /^#\d/, "Edit and retry");
   assert.equal(await ui.page.getByLabel("Body").inputValue(), markup);
 });

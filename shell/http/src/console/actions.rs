@@ -5,6 +5,7 @@ mod edit;
 mod input;
 mod messages;
 mod queues;
+mod routing;
 mod scope;
 mod users;
 
@@ -71,6 +72,12 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "create-topic" => queues::create_topic(form),
         "delete-topic" => queues::delete_topic(query),
         "delete-subscription" => queues::delete_subscription(query),
+        "create-vhost" => routing::create_vhost(form),
+        "delete-vhost" => routing::delete_vhost(query),
+        "create-exchange" => routing::create_exchange(form),
+        "delete-exchange" => routing::delete_exchange(query),
+        "bind" => routing::bind(query),
+        "unbind" => routing::unbind(query),
         "send" => messages::send(query),
         "retry-message" => messages::edit_and_retry(visit).await?,
         "retry-messages" => messages::retry(query),

@@ -14,6 +14,7 @@ const SECTIONS: &[(&str, &str, &[&str])] = &[
     ("Overview", "/", &[]),
     ("Queues", "/console/queues", &["/console/queue", "/console/message"]),
     ("Topics", "/console/topics", &["/console/topic"]),
+    ("Exchanges", "/console/exchanges", &["/console/exchange"]),
     ("Dead letters", "/console/dead-letters", &[]),
     ("Transactions", "/console/transactions", &[]),
     ("Network", "/console/network", &[]),

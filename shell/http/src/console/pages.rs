@@ -2,6 +2,7 @@
 
 mod connections;
 mod dead_letters;
+mod exchanges;
 pub(super) mod message;
 mod network;
 mod operations;
@@ -34,6 +35,8 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/console/message", page!(message::page))
         .route("/console/topics", page!(topics::list))
         .route("/console/topic", page!(topics::show))
+        .route("/console/exchanges", page!(exchanges::list))
+        .route("/console/exchange", page!(exchanges::show))
         .route("/console/dead-letters", page!(dead_letters::page))
         .route("/console/transactions", page!(transactions::page))
         .route("/console/network", page!(network::page))
