@@ -313,6 +313,20 @@ impl<'a> MessageView<'a> {
         Ok(Some(Self { bytes, layout }))
     }
 
+    /// As [`MessageView::stored`], for a whole message whose body is needed too. Only that is checked again.
+    ///
+    /// # Errors
+    /// As [`MessageView::parse`].
+    #[inline]
+    pub fn stored_whole(bytes: &'a [u8], limits: &Limits) -> Result<Self, DecodeError> {
+        let mut view = Self::stored(bytes);
+        if view.layout.body_kind.is_none() {
+            return Self::parse(bytes, limits);
+        }
+        view.layout.footer = Some(body::check(bytes, view.layout.body as usize, None, limits)? as u64);
+        Ok(view)
+    }
+
     /// Locates the annotations and properties of a message that was checked before, without checking them again.
     /// A section that is cut short is left out, with all that follows it. The header is not read.
     #[must_use]

@@ -34,7 +34,8 @@ pub struct Outgoing<'a> {
 impl Outgoing<'_> {
     /// Converts a message, given all of its content in the AMQP 1.0 format.
     pub fn whole<'b>(&self, content: &'b [u8], buffers: &'b mut Buffers, body: &'b mut Vec<u8>) -> Message<'b> {
-        let parsed = (self.delivery.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
+        let parsed =
+            (self.delivery.head.message_format == 0).then(|| MessageView::stored_whole(content, &Limits::default()));
         let (view, (kind, body)) = match parsed {
             Some(Ok(view)) => (view, body::from_amqp10(&view, body)),
             _ => (MessageView::stored(&[]), (kind::BYTES, content)),

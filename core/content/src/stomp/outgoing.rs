@@ -52,7 +52,8 @@ pub struct Outgoing<'a> {
 impl<'a> Outgoing<'a> {
     /// Describes a message, given all of its content in the AMQP 1.0 format.
     pub fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
-        let parsed = (delivery.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
+        let parsed =
+            (delivery.head.message_format == 0).then(|| MessageView::stored_whole(content, &Limits::default()));
         let (view, (kind, body)) = match parsed {
             Some(Ok(view)) => (view, read_body(&view)),
             _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
