@@ -166,6 +166,8 @@ wire_struct! {
         pub(crate) is_recent: bool,
         /// Its `x-consumer-timeout`, which only the asking node fills in.
         pub(crate) timeout_ms: Option<u64>,
+        /// It was declared as a classic queue, whose redeliveries have no `x-delivery-count`. As `timeout_ms`.
+        pub(crate) is_classic: bool,
     }
 }
 

@@ -9,6 +9,7 @@ use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::Temporary;
 
 const MAX_SHORT_BYTES: usize = 255;
+const DELIVERY_COUNT: &str = "x-delivery-count";
 
 /// Memory that the conversions of successive messages share.
 #[derive(Debug, Default)]
@@ -57,10 +58,13 @@ pub fn describe<'a>(
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
         name.as_text()
             .into_iter()
-            .filter(|name| name.len() <= MAX_SHORT_BYTES)
+            .filter(|name| name.len() <= MAX_SHORT_BYTES && (delivery.deliveries == 0 || *name != DELIVERY_COUNT))
             .for_each(|name| put_header(name, value.data(), table));
     }
     table.extend_from_slice(unmapped.0);
+    if delivery.deliveries > 0 {
+        Value::I64(delivery.deliveries.into()).put_entry(DELIVERY_COUNT, table);
+    }
 
     other.clear();
     let [message_id, correlation_id] =

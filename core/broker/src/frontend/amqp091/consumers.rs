@@ -93,7 +93,9 @@ impl Consumers {
         };
         pump.control_consumer(broker, Control::SetRole(role));
         let link = pump.consumer.state().link;
-        let terms = Terms { link, queue, mode: Mode::Idle, no_ack: false, prefetch: self.prefetch, unacked: 0 };
+        let shows_count = shared.census.is_some_and(|it| !it.is_classic);
+        let terms =
+            Terms { link, queue, shows_count, mode: Mode::Idle, no_ack: false, prefetch: self.prefetch, unacked: 0 };
         self.all.insert(link.generation, Subscriber { pump, terms, awaits_turn: false });
         Ok(link.generation)
     }

@@ -30,6 +30,7 @@ pub(super) struct Terms {
     pub(super) queue: QueueName,
     pub(super) mode: Mode,
     pub(super) no_ack: bool,
+    pub(super) shows_count: bool,
     /// The prefetch count when it began.
     pub(super) prefetch: u32,
     pub(super) unacked: u32,
@@ -127,7 +128,8 @@ impl Writer<'_> {
     /// Returns the delivery if it needs an acknowledgement.
     fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
         let (terms, about) = (&mut *self.terms, &delivery.message);
-        let history = stomp::Delivery { head: &about.head, deliveries: about.deliveries, overlay: None };
+        let deliveries = if terms.shows_count { about.deliveries } else { 0 };
+        let history = stomp::Delivery { head: &about.head, deliveries, overlay: None };
         let message = match stored {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),

@@ -251,7 +251,8 @@ impl Declarations {
         }
         let declared = broker.topology.exchanges().queues().get(name.as_str());
         let timeout_ms = declared.and_then(|it| it.effective(CONSUMER_TIMEOUT)?.parse().ok());
-        let census = Census { timeout_ms, ..Census::default() };
+        let is_classic = declared.is_some_and(|it| it.effective("x-queue-type").is_none());
+        let census = Census { timeout_ms, is_classic, ..Census::default() };
         self.add(broker, Task { client: Some(from), user, census, ..Task::new(name, action) })
     }
 
