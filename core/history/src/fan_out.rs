@@ -27,6 +27,7 @@ pub struct FanOut {
     groups: SortedMap<u64, Group>,
     subscriptions: Vec<Subscription>,
     is_unordered: bool,
+    has_separate_copies: bool,
     damaged: SortedSet<u64>,
     violations: Vec<String>,
 }
@@ -56,6 +57,11 @@ impl FanOut {
     /// Stops checking the order, because messages may take different routes.
     pub fn allow_any_order(&mut self) {
         self.is_unordered = true;
+    }
+
+    /// Lets a single message that was not confirmed reach only some subscriptions, as it may behind an exchange.
+    pub fn allow_separate_copies(&mut self) {
+        self.has_separate_copies = true;
     }
 
     /// Notes that the harness has destroyed a stored copy of a message, which is then owed to no one.
@@ -125,7 +131,9 @@ impl FanOut {
         let intact = numbers.clone().filter(|number| !self.damaged.contains(number));
         let owed: Vec<_> = all.clone().map(|of| intact.clone().filter(|number| of.takes(*number)).count()).collect();
         let got: Vec<_> = all.map(|of| intact.clone().filter(|number| of.received.contains(number)).count()).collect();
-        let is_right = stored != Some(false) && got == owed || stored != Some(true) && got.iter().all(|n| *n == 0);
+        let is_open = self.has_separate_copies && stored.is_none() && numbers.end - numbers.start == 1;
+        let is_right =
+            is_open || stored != Some(false) && got == owed || stored != Some(true) && got.iter().all(|n| *n == 0);
         let answer = stored.map_or("unanswered", |stored| if stored { "confirmed" } else { "refused or rolled back" });
         (!is_right)
             .then(|| format!("messages {numbers:?} were {answer}, and the subscriptions got {got:?} of {owed:?}"))

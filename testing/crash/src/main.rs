@@ -136,6 +136,12 @@ struct Balanced {
     /// How long a message may wait for a consumer while there is no fault
     #[arg(long, default_value_t = packhorse_workload::cluster::WAIT_LIMIT_US / 1000)]
     wait_limit_ms: u64,
+    /// Most clients speak AMQP 0-9-1, and an exchange takes the place of the topic
+    #[arg(long)]
+    amqp091: bool,
+    /// Use one broker instead of three nodes
+    #[arg(long)]
+    alone: bool,
 }
 
 #[derive(clap::Args)]
@@ -245,7 +251,10 @@ fn behind_balancer(options: &Balanced) -> Result<bool, String> {
     let database = (options.store == "postgres").then(start).transpose()?;
     let (database, wait_limit) = (database.as_ref(), Duration::from_millis(options.wait_limit_ms));
     branches(&options.run, "balanced", |dir, kills, seed| {
-        balanced::run(dir, balanced::Plan { kills, database, wait_limit, seed })
+        balanced::run(
+            dir,
+            balanced::Plan { kills, database, wait_limit, seed, amqp091: options.amqp091, alone: options.alone },
+        )
     })
 }
 

@@ -21,6 +21,7 @@ packhorse-sim --seeds N [--from S] [--jobs J] [--dir DIR] [--report FILE] [--com
   --network      only worlds of 2 to 4 linked brokers: adds 1000000000 to each seed. Otherwise every fifth seed is one
   --topics       only worlds in which a topic feeds eight subscriptions on four shards: adds 2000000000 to each seed
   --cluster      only worlds in which clients and operators pick random nodes of a cluster: adds 3000000000 to each seed
+  --amqp091      most clients speak AMQP 0-9-1, and an exchange takes the place of the topic: adds 500000000 to each seed
   --jobs J       processes side by side; 2 by default
   --dir DIR      where the state is kept; target/sim by default
   --report FILE  what all of it came to, as JSON
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
         [(_, offset)] => offset,
         [(one, _), (other, _), ..] => return exit_code(Err(format!("{one} and {other} exclude each other"))),
     };
+    let offset = offset + if arguments.flag("--amqp091") { packhorse_sim::AMQP091_SEEDS } else { 0 };
     let result = match arguments.number("--seed") {
         Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),
         Ok(None) => run_campaign(offset, arguments),

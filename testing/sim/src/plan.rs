@@ -61,6 +61,19 @@ pub(crate) struct PlannedClient {
     pub(crate) connects_at: u64,
 }
 
+/// In each billion of seeds, most clients of the worlds from this one on speak AMQP 0-9-1. `--amqp091` adds it to the seeds.
+pub const AMQP091_SEEDS: u64 = 500_000_000;
+
+/// Returns whether a client speaks AMQP 0-9-1 instead of the protocol that was drawn for it. Bridges carry no bindings.
+pub(crate) fn speaks_amqp091(seed: u64, role: &Role, drawn: Protocol, has_bridges: bool) -> bool {
+    let suits = if role.uses_topic() {
+        !has_bridges
+    } else {
+        drawn != Protocol::Stomp && Matching::of_seed(seed) == Matching::None
+    };
+    seed / AMQP091_SEEDS % 2 == 1 && seed < 2 * crate::CLUSTER_SEEDS && role.speaks_amqp091() && suits
+}
+
 /// Chooses the protocol of each client. A quarter of the worlds use only AMQP, whose drain makes the check of order
 /// exact. In a quarter of the others, Core takes the place of STOMP and of `failover:` clients.
 pub(crate) struct Protocols {

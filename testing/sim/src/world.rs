@@ -142,7 +142,7 @@ pub fn run(settings: &Settings) -> Verdict {
 fn listener(protocol: Protocol) -> Security {
     let mut security = Security::default();
     security.protocol = match protocol {
-        Protocol::Amqp => packhorse_broker::Protocol::Amqp10,
+        Protocol::Amqp | Protocol::Amqp091 => packhorse_broker::Protocol::Amqp10,
         Protocol::OpenWire { .. } | Protocol::Core => packhorse_broker::Protocol::OpenWire,
         Protocol::Stomp => packhorse_broker::Protocol::Stomp,
     };
@@ -232,7 +232,10 @@ impl World {
         }
         let mut protocols = Protocols::of_seed(settings.seed);
         for one in clients {
-            let protocol = protocols.draw(&one.role);
+            let mut protocol = protocols.draw(&one.role);
+            if crate::plan::speaks_amqp091(settings.seed, &one.role, protocol, world.hosts.len() > 1) {
+                protocol = Protocol::Amqp091;
+            }
             if let Role::Subscribe(subscriber) = &one.role {
                 world.books.topics.listeners[subscriber.index].protocol = protocol;
             }
@@ -786,6 +789,9 @@ impl World {
         let shard = (self.net.count() % usize::from(self.hosts[host].setup.shards)) as u16;
         let stream = self.net.open(client, host, shard, self.hosts[host].starts);
         person.connect(self.now_us, stream);
+        for name in std::mem::take(&mut person.missing_queues) {
+            self.create_queue(host, name, &mut Draw::new(self.seed, stream as u64));
+        }
         if let Some(process) = &mut self.hosts[host].process {
             process.ready.push(stream);
         }

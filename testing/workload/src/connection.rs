@@ -3,11 +3,13 @@
 //! The client picks a number for each link, and may use it again once the link has ended.
 
 mod amqp;
+mod amqp091;
 mod artemis;
 mod openwire;
 mod stomp;
 
 pub use amqp::Amqp;
+pub use amqp091::Amqp091;
 pub use artemis::Core;
 pub use openwire::{FailoverState, OpenWire};
 pub use stomp::Stomp;
@@ -34,6 +36,8 @@ pub enum Protocol {
     Stomp,
     /// Artemis Core.
     Core,
+    /// AMQP 0-9-1.
+    Amqp091,
 }
 
 impl Protocol {
@@ -56,6 +60,7 @@ impl Protocol {
             Protocol::OpenWire { failover: true } => "openwire-failover",
             Protocol::Stomp => "stomp",
             Protocol::Core => "core",
+            Protocol::Amqp091 => "amqp091",
         }
     }
 
@@ -242,6 +247,11 @@ pub trait Connection: Send {
 
     /// Returns whether the socket is to be closed once the output is written.
     fn is_finished(&self) -> bool;
+
+    /// Returns the connection's queues if it has ended because one is missing, as its protocol creates none on first use.
+    fn missing_queues(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Returns what a `failover:` client takes to its next connection.
     fn take_failover_state(&mut self) -> Option<FailoverState> {

@@ -116,6 +116,9 @@ impl Press {
         if protocol != Protocol::Amqp && self.wall_offset_ms.is_none() {
             times.ttl_ms = 0;
         }
+        if protocol == Protocol::Amqp091 {
+            times.delay_ms = 0;
+        }
         // Both the time and the offset are rounded down.
         let expires_ms = (now_ms + u64::from(times.ttl_ms) + 2) as i64;
         let expires_wall_ms = self.wall_offset_ms.filter(|_| times.ttl_ms > 0).map(|offset_ms| expires_ms + offset_ms);

@@ -29,6 +29,10 @@ pub struct Plan<'a> {
     pub wait_limit: Duration,
     /// Determines the faults and the clients.
     pub seed: u64,
+    /// Most clients speak AMQP 0-9-1, and an exchange takes the place of the topic.
+    pub amqp091: bool,
+    /// There is one broker instead of three nodes.
+    pub alone: bool,
 }
 
 struct Campaign<'a> {
@@ -48,10 +52,14 @@ struct Campaign<'a> {
 pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     let (cluster, draw) = (Cluster::new(plan.seed), Draw::new(plan.seed, 2));
     let mut campaign = Campaign { cluster, numbers: (0..NODES).collect(), removed: Vec::new(), dir, plan, draw };
-    (0..NODES).for_each(|index| campaign.join(index));
+    (0..if plan.alone { 1 } else { NODES }).for_each(|index| campaign.join(index));
     campaign.start_clients();
     for kill in 1..=plan.kills {
         campaign.cluster.await_traffic(campaign.draw.range(10, 60));
+        if plan.alone {
+            campaign.kill();
+            continue;
+        }
         if kill % 3 == 1 {
             campaign.partition();
         }
@@ -73,6 +81,7 @@ impl Campaign<'_> {
             Some(server) => {
                 node.with(&["--store", &server.url(), "--advertise", &address, "--set=store.lease_ms=10min"])
             }
+            None if self.plan.alone => node,
             None => node.member(self.cluster.nodes.last()),
         };
         self.cluster.nodes.insert(index, node);
@@ -84,9 +93,14 @@ impl Campaign<'_> {
         let Campaign { cluster, draw, .. } = self;
         cluster.await_mesh();
         for (queue, setting, value) in Rule::ALL.map(|rule| rule.declaration(draw)).into_iter().flatten() {
-            cluster.nodes[draw.below(NODES)].cli(&format!("queue create {queue} --{setting}={value}"));
+            cluster.nodes[draw.below(cluster.nodes.len())].cli(&format!("queue create {queue} --{setting}={value}"));
         }
-        cluster.clients.with(|clients| {
+        let amqp091 = self.plan.amqp091;
+        if amqp091 {
+            cluster.nodes[0].cli(&format!("queue create {}", cluster::QUEUE));
+        }
+        cluster.clients.with(move |clients| {
+            clients.prefers_amqp091 = amqp091;
             let mut roles = cluster::subscribers(&mut clients.books.topics, true);
             roles.extend(Rule::ALL.into_iter().flat_map(|rule| rule.visitors(&mut clients.draw)));
             for _ in 0..2 {
@@ -135,12 +149,14 @@ impl Campaign<'_> {
     }
 
     fn kill(&mut self) {
-        let index = self.draw.below(NODES);
+        let index = self.draw.below(self.cluster.nodes.len());
         self.operate(index);
         self.cluster.end(index, false);
         self.cluster.figures.fault("kills");
         pause(Duration::from_millis(self.draw.range(0, 300)));
-        self.operate((index + 1) % NODES);
+        if !self.plan.alone {
+            self.operate((index + 1) % NODES);
+        }
         if let Some(server) = self.plan.database {
             // Spares the run the wait for the lease, which is long so that a busy machine suspends no node.
             let name = host_name(self.numbers[index]);

@@ -44,6 +44,7 @@ pub(super) struct Clients {
     /// Answers that no client expects.
     pub(super) wrong: Vec<String>,
     pub(super) connections: usize,
+    pub(super) prefers_amqp091: bool,
     all: Vec<Client>,
     press: Press,
 }
@@ -58,7 +59,16 @@ impl ClientThread {
         let (sender, calls) = channel::<Call>();
         std::thread::spawn(move || {
             let (books, nodes, wrong, connections, all, press) = Default::default();
-            let mut clients = Clients { books, draw: Draw::new(seed, 1), nodes, wrong, connections, all, press };
+            let mut clients = Clients {
+                books,
+                draw: Draw::new(seed, 1),
+                nodes,
+                wrong,
+                connections,
+                prefers_amqp091: false,
+                all,
+                press,
+            };
             clients.books.open("harness".into());
             clients.books.cluster.exists = true;
             loop {
@@ -87,6 +97,9 @@ impl Clients {
         let mut protocol = role.protocols()[self.draw.below(role.protocols().len())];
         if let Role::Subscribe(subscriber) = &role {
             protocol = [Protocol::Amqp, Protocol::OpenWire { failover: false }][subscriber.index % 2];
+        }
+        if self.prefers_amqp091 && role.speaks_amqp091() {
+            protocol = Protocol::Amqp091;
         }
         let book = self.books.open(format!("client-{number}"));
         let mut person = Person::new(self.draw.number(), number, book, node.unwrap_or(0), role, 0);
@@ -142,7 +155,7 @@ impl Clients {
         }
         let Some(node) = self.nodes.get(&person.host) else { return };
         let address = match person.protocol {
-            Protocol::Amqp => node.amqp,
+            Protocol::Amqp | Protocol::Amqp091 => node.amqp,
             Protocol::OpenWire { .. } | Protocol::Core => node.openwire,
             Protocol::Stomp => node.stomp,
         };

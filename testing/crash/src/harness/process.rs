@@ -107,7 +107,7 @@ impl Setup {
     /// Returns the address of the listener for a protocol.
     pub(super) fn address(&self, protocol: Protocol) -> SocketAddr {
         match protocol {
-            Protocol::Amqp => self.amqp,
+            Protocol::Amqp | Protocol::Amqp091 => self.amqp,
             Protocol::OpenWire { .. } | Protocol::Core => self.openwire,
             Protocol::Stomp => self.stomp,
         }

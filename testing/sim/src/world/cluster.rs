@@ -149,7 +149,10 @@ impl Director {
 
     fn add_clients(&mut self, world: &mut World, roles: Vec<Role>) {
         for role in roles {
-            let protocol = role.protocols()[self.draw.below(role.protocols().len())];
+            let mut protocol = role.protocols()[self.draw.below(role.protocols().len())];
+            if crate::plan::speaks_amqp091(world.seed, &role, protocol, false) {
+                protocol = packhorse_workload::Protocol::Amqp091;
+            }
             if let Role::Subscribe(subscriber) = &role {
                 world.books.topics.listeners[subscriber.index].protocol = protocol;
             }

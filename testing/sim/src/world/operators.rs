@@ -206,11 +206,7 @@ impl World {
                 let limits = QueueLimits { max_messages: None, max_bytes: Some(bytes), on_full };
                 self.limit(host, &mut draw, "DLQ", limits);
             }
-            ActionKind::Create => {
-                let name = queue.clone();
-                let asked = PendingCommand { host, recorded: None, decides: None, limits: None };
-                self.command(&mut draw, asked, Command::QueuePut { name, patch: QueuePatch::default() });
-            }
+            ActionKind::Create => self.create_queue(host, queue.clone(), &mut draw),
             ActionKind::Decide(tries) => self.decide(action, tries, &mut draw),
             ActionKind::Withdraw | ActionKind::Rejoin => {
                 let mut network = Box::new(self.hosts[host].setup.node.network.clone());
@@ -314,6 +310,11 @@ impl World {
             process.commands.push((shard, id, command));
         }
         self.want_turn(host, [1, 2, 3, 300][draw.below(4)]);
+    }
+
+    pub(super) fn create_queue(&mut self, host: usize, name: String, draw: &mut Draw) {
+        let asked = PendingCommand { host, recorded: None, decides: None, limits: None };
+        self.command(draw, asked, Command::QueuePut { name, patch: QueuePatch::default() });
     }
 
     /// Handles an admin reply. Returns false if it does not belong to an operator's command.

@@ -2,7 +2,7 @@
 //! each run has enough messages and faults.
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
-use packhorse_sim::{CLUSTER_SEEDS, NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
+use packhorse_sim::{AMQP091_SEEDS, CLUSTER_SEEDS, NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -47,6 +47,14 @@ fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
     for seed in (1..=20).chain([62, 81]) {
         let verdict = run(&Settings::new(CLUSTER_SEEDS + seed));
         assert!(verdict.breaches.is_empty(), "cluster seed {seed}: {:?}", verdict.breaches);
+    }
+}
+
+#[test]
+fn confirms_transactions_and_exchanges_hold_over_amqp_091() {
+    for seed in (1..=4).flat_map(|seed| [seed, CLUSTER_SEEDS + seed]) {
+        let verdict = run(&Settings::new(AMQP091_SEEDS + seed));
+        assert!(verdict.breaches.is_empty(), "seed {}: {:?}", AMQP091_SEEDS + seed, verdict.breaches);
     }
 }
 

@@ -81,7 +81,7 @@ impl Consumer {
         match event {
             Event::Opened { .. } => {
                 self.first_session = true;
-                self.polls &= !matches!(conn.protocol, Protocol::Stomp | Protocol::Core);
+                self.polls &= !matches!(conn.protocol, Protocol::Stomp | Protocol::Core | Protocol::Amqp091);
             }
             Event::Closed { error } => {
                 for input in self.receivers.iter_mut().filter(|input| input.state == LinkState::Closing) {

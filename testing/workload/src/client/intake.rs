@@ -359,7 +359,9 @@ impl In {
                 Verdict::Accept
             } else {
                 match draw.range(0, 9) {
-                    _ if conn.protocol == Protocol::Core => Verdict::Accept,
+                    _ if conn.protocol == Protocol::Core || conn.protocol == Protocol::Amqp091 && self.transacted => {
+                        Verdict::Accept
+                    }
                     0 => Verdict::Reject { condition: "packhorse:sim", description: "by the dice" },
                     // The other protocols cannot give a single delivery back.
                     _ if conn.protocol != Protocol::Amqp => Verdict::Accept,

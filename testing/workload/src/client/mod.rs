@@ -24,7 +24,7 @@ mod work;
 
 use crate::Protocol;
 use crate::books::{Books, queue_name};
-use crate::connection::{Amqp, Connection, Core, Event, FailoverState, OpenWire, Stomp};
+use crate::connection::{Amqp, Amqp091, Connection, Core, Event, FailoverState, OpenWire, Stomp};
 use crate::draw::Draw;
 use crate::message::Press;
 pub use browser::Browser;
@@ -131,6 +131,17 @@ impl Role {
         self.protocols() == Protocol::ALL
     }
 
+    /// Returns whether the role also supports [`Protocol::Amqp091`], which has no selectors or groups. The clients of
+    /// the topic must all use it, or none.
+    pub fn speaks_amqp091(&self) -> bool {
+        self.speaks_core() && !matches!(self, Role::Browse(_))
+    }
+
+    /// Returns whether the role is a client of the topic.
+    pub fn uses_topic(&self) -> bool {
+        matches!(self, Role::Publish(_) | Role::Subscribe(_))
+    }
+
     /// Stops the role from starting new messages or transactions.
     pub fn wind_down(&mut self) {
         match self {
@@ -214,6 +225,8 @@ pub struct Person {
     pub host: usize,
     /// The client's behavior.
     pub role: Role,
+    /// See [`Connection::missing_queues`]. The host creates them.
+    pub missing_queues: Vec<String>,
     /// One of [`Role::protocols`]. It must not change after the first connection.
     pub protocol: Protocol,
     /// The idle timeout that it asks for.
@@ -242,6 +255,7 @@ impl Person {
             book,
             host,
             role,
+            missing_queues: Vec::new(),
             protocol: Protocol::Amqp,
             idle_ms: IDLE_MS,
             stage: Stage::Working,
@@ -267,6 +281,7 @@ impl Person {
             _ => None,
         };
         let wire: Box<dyn Connection> = match self.protocol {
+            Protocol::Amqp091 => Box::new(Amqp091::new(idle_ms, now_ms)),
             Protocol::Amqp => Box::new(Amqp::new(self.amqp_options(), now_ms)),
             Protocol::OpenWire { failover } => {
                 let id = format!("ID:{}-{}", self.name, if failover { 0 } else { stream });
@@ -340,7 +355,7 @@ impl Person {
     /// Handles the loss of the connection, and schedules a reconnect unless the client has finished.
     pub fn lost(&mut self, around: &mut Around<'_>) {
         let Some(mut conn) = self.conn.take() else { return };
-        self.failover = conn.wire.take_failover_state();
+        (self.failover, self.missing_queues) = (conn.wire.take_failover_state(), conn.wire.missing_queues());
         self.stream = None;
         self.asleep_until = 0;
         match &mut self.role {

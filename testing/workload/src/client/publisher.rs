@@ -51,6 +51,7 @@ pub struct Publisher {
     controller: Controller,
     step: Step,
     unconfirmed: u64,
+    uses_exchange: bool,
 }
 
 impl Publisher {
@@ -69,6 +70,7 @@ impl Publisher {
             controller,
             step,
             unconfirmed: 0,
+            uses_exchange: false,
         }
     }
 
@@ -76,7 +78,10 @@ impl Publisher {
         let (said, link) = match (event, self.link) {
             (Event::Answer { said, .. }, Some(link)) if self.controller.on_answer() => (said, link),
             (Event::Outcome { sequence: number @ ..FIRST_UNCHECKED, decision, .. }, _) => {
-                record_answer(around, number..number + 1, decision == Decision::Accepted);
+                // A nack says only that some queue has refused its copy.
+                if decision == Decision::Accepted || !self.uses_exchange {
+                    record_answer(around, number..number + 1, decision == Decision::Accepted);
+                }
                 self.unconfirmed -= 1;
                 return Ok(());
             }
@@ -108,6 +113,10 @@ impl Publisher {
         }
         let Some(link) = self.link else {
             self.link = Some(around.books.link());
+            self.uses_exchange = conn.protocol == crate::Protocol::Amqp091;
+            if self.uses_exchange {
+                around.books.topics.oracle.allow_separate_copies();
+            }
             conn.wire.open_sender(LINK, TOPIC, None)?;
             return self.controller.attach(conn, false);
         };

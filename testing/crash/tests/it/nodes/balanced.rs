@@ -8,7 +8,10 @@ use std::time::Duration;
 fn campaign(database: Option<&Postgres>) {
     let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
     // The simulator checks the real limit, in virtual time.
-    let figures = run(dir.path(), Plan { kills: 2, database, wait_limit: Duration::from_secs(90), seed });
+    let figures = run(
+        dir.path(),
+        Plan { kills: 2, database, wait_limit: Duration::from_secs(90), seed, amqp091: false, alone: false },
+    );
     assert!(figures.is_clean() && figures.of("topic messages") > 0, "{figures}");
 }
 

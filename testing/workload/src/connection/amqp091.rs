@@ -1,0 +1,429 @@
+//! AMQP 0-9-1. The topic is `amq.topic`, and a subscription is a queue that is bound to it.
+
+use super::{Connection, Delivery, Event, Receiver, Transport, unknown_link};
+use crate::client::{Lost, Said};
+use crate::message::{DUPLICATE_ID, Outgoing};
+use crate::topics::TOPIC;
+use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Properties, Table};
+use packhorse_client_core::transaction::Request;
+use packhorse_client_core::{Decision, Numbering, Verdict};
+use packhorse_history::FanOut;
+use std::collections::{BTreeMap, VecDeque};
+
+const FRAME_BYTES: usize = 16 << 10;
+/// The channels for confirmed sends and for transactions. Every other consumer has one of its own.
+const CONFIRMED: u16 = 1;
+const TRANSACTED: u16 = 2;
+const EXCHANGE: &str = "amq.topic";
+const NO_ARGUMENTS: Table<'_> = Table(&[]);
+
+/// What follows from a reply.
+enum Then {
+    Report(Event),
+    Confirm {
+        link: u64,
+        delivery: u32,
+    },
+    /// No message of the transaction has been returned, so it can commit.
+    Commit(u64),
+    End {
+        link: u64,
+        commits: bool,
+    },
+    Nothing,
+}
+
+struct Consumer {
+    address: String,
+    channel: u16,
+    prefetch: u32,
+    presettled: bool,
+    confirms: bool,
+    is_closing: bool,
+    /// By delivery tag.
+    unacknowledged: BTreeMap<u32, Delivery>,
+}
+
+/// A connection of AMQP 0-9-1.
+pub struct Amqp091 {
+    transport: Transport,
+    input: Vec<u8>,
+    is_open: bool,
+    lacks_queue: bool,
+    events: VecDeque<Event>,
+    /// The replies that each open channel waits for.
+    channels: BTreeMap<u16, VecDeque<Then>>,
+    senders: BTreeMap<u64, String>,
+    consumers: BTreeMap<u64, Consumer>,
+    /// The link and sequence number of each message that waits for its confirm, by its number.
+    unconfirmed: BTreeMap<u64, (u64, u64)>,
+    published: u64,
+    /// What the open transaction has acknowledged.
+    in_transaction: Vec<Delivery>,
+    /// The message that is arriving: its channel, all but its body, the body so far, and its length.
+    arriving: (u16, Delivery, Vec<u8>, usize),
+}
+
+impl Amqp091 {
+    /// Starts the login.
+    pub fn new(idle_ms: u32, now_ms: u64) -> Amqp091 {
+        let (input, is_open, lacks_queue, events, channels, senders, consumers, unconfirmed, published, in_transaction) =
+            Default::default();
+        let (transport, arriving) =
+            (Transport::new(idle_ms, now_ms), (0, Delivery::with_body(0, 0, 0, &[]), Vec::new(), 0));
+        let mut new = Amqp091 {
+            transport,
+            input,
+            is_open,
+            lacks_queue,
+            events,
+            channels,
+            senders,
+            consumers,
+            unconfirmed,
+            published,
+            in_transaction,
+            arriving,
+        };
+        let capabilities = Table::encode([("consumer_cancel_notify", packhorse_amqp091::Value::Bool(true))]);
+        let properties = Table::encode([("capabilities", packhorse_amqp091::Value::Table(Table(&capabilities)))]);
+        new.transport.output.extend(PROTOCOL_HEADER);
+        new.write(
+            0,
+            Method::StartOk {
+                properties: Table(&properties),
+                mechanism: "PLAIN",
+                response: b"\0guest\0guest",
+                locale: "",
+            },
+        );
+        new.write(
+            0,
+            Method::TuneOk { channel_max: 0, frame_max: FRAME_BYTES as u32, heartbeat: (idle_ms / 3000).max(1) as u16 },
+        );
+        new.write(0, Method::Open { virtual_host: "/", capabilities: "", insist: false });
+        new
+    }
+
+    fn write(&mut self, channel: u16, method: Method<'_>) {
+        if channel > 0 && !self.channels.contains_key(&channel) {
+            self.channels.insert(channel, VecDeque::new());
+            self.write(channel, Method::ChannelOpen);
+            match channel {
+                CONFIRMED => self.write(channel, Method::ConfirmSelect { no_wait: true }),
+                TRANSACTED => self.write(channel, Method::TxSelect),
+                _ => {}
+            }
+        }
+        Frame::Method(method).encode(channel, &mut self.transport.output);
+    }
+
+    fn call(&mut self, channel: u16, method: Method<'_>, then: Then) {
+        self.write(channel, method);
+        self.channels.entry(channel).or_default().push_back(then);
+    }
+
+    fn finish(&mut self, error: Option<String>) {
+        self.transport.is_finished = true;
+        self.events.push_back(Event::Closed { error });
+    }
+
+    fn consumer(&mut self, link: u64, channel: u16) -> Option<&mut Consumer> {
+        self.consumers.get_mut(&link).filter(|it| it.channel == channel && !it.is_closing)
+    }
+
+    fn on_frame(&mut self, channel: u16, frame: &Frame<'_>) -> Result<(), String> {
+        let (_, delivery, body, length) = &mut self.arriving;
+        match frame {
+            Frame::Method(method) => return self.on_method(channel, *method),
+            Frame::Heartbeat => return Ok(()),
+            Frame::Header(size, properties) => {
+                let count = properties.headers.and_then(|all| all.get("x-delivery-count")?.as_integer());
+                (*length, delivery.count) = (*size as usize, count.map_or(delivery.count, |count| count as u32));
+            }
+            Frame::Body(part) => body.extend_from_slice(part),
+        }
+        if body.len() == *length {
+            let mut delivery = Delivery::with_body(delivery.link, delivery.number, delivery.count, body);
+            let Some(consumer) = self.consumer(delivery.link, self.arriving.0) else { return Ok(()) };
+            delivery.settled = consumer.presettled;
+            consumer.unacknowledged.extend((!delivery.settled).then(|| (delivery.number, delivery.clone())));
+            self.events.push_back(Event::Delivered(delivery));
+        }
+        Ok(())
+    }
+
+    fn on_method(&mut self, channel: u16, method: Method<'_>) -> Result<(), String> {
+        match method {
+            Method::Start { .. } | Method::Tune { .. } | Method::ChannelOpenOk | Method::TxSelectOk | Method::QosOk => {
+            }
+            Method::OpenOk => {
+                self.is_open = true;
+                self.events.push_back(Event::Opened { broker: None });
+            }
+            Method::CloseOk => self.finish(None),
+            Method::Return { exchange: EXCHANGE, key, .. } => {
+                return Err(format!("the confirmed bindings for {key} are missing"));
+            }
+            Method::Close { code: 501.., text, .. } if !text.starts_with("NOT_ALLOWED") => return Err(text.into()),
+            Method::Close { code, text, .. }
+            | Method::ChannelClose { code, text, .. }
+            | Method::Return { code, text, .. } => {
+                self.lacks_queue = matches!(code, 312 | 404);
+                self.finish(Some(text.into()));
+            }
+            Method::Cancel { .. } => self.finish(Some("the queue was deleted".into())),
+            Method::Deliver { consumer, tag, redelivered, .. } => {
+                let link = consumer.parse().map_err(|_| format!("there is no consumer {consumer}"))?;
+                self.arriving =
+                    (channel, Delivery::with_body(link, tag as u32, redelivered.into(), &[]), Vec::new(), 0);
+            }
+            Method::Ack { tag, multiple } | Method::Nack { tag, multiple, .. } => {
+                let decision = if let Method::Ack { .. } = method { Decision::Accepted } else { Decision::Rejected };
+                for (_, (link, sequence)) in
+                    self.unconfirmed.extract_if(if multiple { 0 } else { tag }..=tag, |_, _| true)
+                {
+                    self.events.push_back(Event::Outcome { link, sequence, decision, reason: String::new() });
+                }
+            }
+            Method::ChannelCloseOk => {
+                self.channels.remove(&channel);
+                let ended = self.consumers.extract_if(.., |_, it| it.channel == channel);
+                self.events.extend(ended.map(|(link, _)| Event::LinkEnded { link, error: None }));
+            }
+            _ => {
+                let then = self.channels.get_mut(&channel).and_then(VecDeque::pop_front);
+                self.on_reply(channel, then.ok_or_else(|| format!("nothing awaits {method:?}"))?);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, channel: u16, then: Then) {
+        match then {
+            Then::Report(event) => self.events.push_back(event),
+            Then::Confirm { link, delivery } if self.consumer(link, channel).is_some() => {
+                self.events.push_back(Event::Confirmed { link, delivery })
+            }
+            Then::Commit(link) => self.call(channel, Method::TxCommit, Then::End { link, commits: true }),
+            Then::End { link, commits } => {
+                self.events.push_back(Event::Answer { link, said: Said::Done });
+                // After a rollback the messages are unacknowledged again, and the broker does not resend them.
+                for delivery in std::mem::take(&mut self.in_transaction).into_iter().filter(|_| !commits) {
+                    let Some(consumer) = self.consumer(delivery.link, channel) else { continue };
+                    consumer.unacknowledged.insert(delivery.number, delivery.clone());
+                    self.events.push_back(Event::Retained(delivery));
+                }
+            }
+            Then::Confirm { .. } | Then::Nothing => {}
+        }
+    }
+}
+
+impl Connection for Amqp091 {
+    fn next(&mut self, input: &mut &[u8], now_ms: u64) -> Result<Option<Event>, String> {
+        if !input.is_empty() {
+            self.transport.received_ms = now_ms;
+        }
+        let mut bytes = std::mem::take(&mut self.input);
+        bytes.extend_from_slice(std::mem::take(input));
+        let mut rest = &bytes[..];
+        while self.events.is_empty()
+            && !self.transport.is_finished
+            && let Some((channel, frame)) = Frame::decode(&mut rest, FRAME_BYTES).map_err(|error| error.to_string())?
+        {
+            self.on_frame(channel, &frame)?;
+        }
+        bytes.drain(..bytes.len() - rest.len());
+        self.input = bytes;
+        Ok(self.events.pop_front())
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    fn open_sender(&mut self, link: u64, address: &str, _: Option<&Numbering>) -> Result<(), Lost> {
+        self.senders.insert(link, address.into());
+        Ok(())
+    }
+
+    fn can_send(&self, _link: u64) -> bool {
+        self.is_open && self.transport.can_send()
+    }
+
+    fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
+        let Outgoing { id, shape, times, body, .. } = *message;
+        let address = self.senders.get(&link).ok_or_else(|| unknown_link(link))?.clone();
+        let key = if shape.priority >= FanOut::SELECTED_PRIORITY { "prices.high" } else { "prices.low" };
+        let (exchange, key) = if address == TOPIC { (EXCHANGE, key) } else { ("", &*address) };
+        let (channel, name, ttl) =
+            (message.tx.map_or(CONFIRMED, |_| TRANSACTED), id.to_string(), times.ttl_ms.to_string());
+        let headers = Table::encode(message.has_duplicate_id.then_some((DUPLICATE_ID, name.as_str().into())));
+        let properties = Properties {
+            headers: Some(Table(&headers)),
+            delivery_mode: Some(1 + u8::from(shape.persistent)),
+            priority: Some(shape.priority),
+            expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
+            ..Properties::default()
+        };
+        self.write(channel, Method::Publish { exchange, key, mandatory: true, immediate: false });
+        Frame::Header(body.len() as u64, properties).encode(channel, &mut self.transport.output);
+        Frame::encode_body(body, FRAME_BYTES, channel, &mut self.transport.output);
+        if channel == CONFIRMED {
+            self.published += 1;
+            self.unconfirmed.extend((!shape.settled).then_some((self.published, (link, id.sequence))));
+        } else if !shape.settled {
+            self.events.push_back(Event::Outcome {
+                link,
+                sequence: id.sequence,
+                decision: Decision::Accepted,
+                reason: String::new(),
+            });
+        }
+        Ok(true)
+    }
+
+    fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
+        let Receiver { credit: prefetch, presettled, confirms, transacted, .. } = *receiver;
+        let (channel, no_wait, arguments) =
+            (if transacted { TRANSACTED } else { TRANSACTED + 1 + link as u16 }, true, NO_ARGUMENTS);
+        let queue = &receiver.subscription.map_or(receiver.address.into(), |name| format!("net.topics.{name}"));
+        if receiver.subscription.is_some() {
+            let key = receiver.selector.map_or("prices.#", |_| "*.high");
+            self.write(
+                channel,
+                Method::QueueDeclare {
+                    queue,
+                    passive: false,
+                    durable: true,
+                    exclusive: false,
+                    auto_delete: false,
+                    no_wait,
+                    arguments,
+                },
+            );
+            self.write(channel, Method::QueueBind { queue, exchange: EXCHANGE, key, no_wait, arguments });
+        }
+        self.write(channel, Method::Qos { prefetch_size: 0, prefetch_count: prefetch as u16, global: false });
+        let consumer = &link.to_string();
+        let consume = Method::Consume {
+            queue,
+            consumer,
+            no_local: false,
+            no_ack: presettled,
+            exclusive: false,
+            no_wait: false,
+            arguments,
+        };
+        self.call(channel, consume, Then::Report(Event::Attached { link, temporary: None }));
+        self.consumers.insert(
+            link,
+            Consumer {
+                address: receiver.address.into(),
+                channel,
+                prefetch,
+                presettled,
+                confirms,
+                is_closing: false,
+                unacknowledged: BTreeMap::new(),
+            },
+        );
+        Ok(())
+    }
+
+    fn credit(&self, link: u64) -> Option<u32> {
+        let consumer = self.consumers.get(&link).filter(|consumer| !consumer.presettled)?;
+        Some(consumer.prefetch.saturating_sub(consumer.unacknowledged.len() as u32))
+    }
+
+    fn grant(&mut self, _link: u64, _credit: u32) -> Result<(), Lost> {
+        Ok(())
+    }
+
+    fn drain(&mut self, link: u64) -> Result<(), Lost> {
+        self.events.push_back(Event::Drained { link });
+        Ok(())
+    }
+
+    fn settle(&mut self, link: u64, delivery: u32, verdict: Verdict<'_>, tx: Option<&[u8]>) -> Result<(), Lost> {
+        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+        let copy = consumer.unacknowledged.remove(&delivery).ok_or("the delivery is already settled")?;
+        let (Consumer { channel, confirms, .. }, tag) = (&*consumer, delivery.into());
+        let (channel, then) = (*channel, if *confirms { Then::Confirm { link, delivery } } else { Then::Nothing });
+        self.write(
+            channel,
+            if verdict == Verdict::Accept {
+                Method::Ack { tag, multiple: false }
+            } else {
+                Method::Reject { tag, requeue: false }
+            },
+        );
+        match then {
+            _ if tx.is_some() => self.in_transaction.push(copy),
+            _ if channel == TRANSACTED => self.call(channel, Method::TxCommit, then),
+            Then::Nothing => {}
+            // The broker answers a cancel once all before it is durable.
+            _ => self.call(channel, Method::Cancel { consumer: "none", no_wait: false }, then),
+        }
+        Ok(())
+    }
+
+    /// Only the end of its channel returns a consumer's messages, so those that share one end together.
+    fn close_receiver(&mut self, link: u64, _last_seen: Option<u32>) -> Result<(), Lost> {
+        let consumer = self.consumers.get_mut(&link).ok_or_else(|| unknown_link(link))?;
+        consumer.is_closing = true;
+        let channel = consumer.channel;
+        if self.consumers.values().all(|it| it.is_closing || it.channel != channel) {
+            self.write(channel, Method::ChannelClose { code: 200, text: "", class: 0, method: 0 });
+        }
+        Ok(())
+    }
+
+    fn request(&mut self, link: u64, request: &Request<'_>) -> Result<(), Lost> {
+        let round_trip = Method::ChannelFlow { active: true };
+        match request {
+            Request::Declare => self.call(
+                TRANSACTED,
+                round_trip,
+                Then::Report(Event::Answer { link, said: Said::Declared(b"tx".into()) }),
+            ),
+            Request::Discharge(it) if it.fail => {
+                self.call(TRANSACTED, Method::TxRollback, Then::End { link, commits: false })
+            }
+            Request::Discharge(_) => self.call(TRANSACTED, round_trip, Then::Commit(link)),
+            _ => unreachable!("AMQP 0-9-1 has no {request:?}"),
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
+        self.consumers.values_mut().for_each(|consumer| consumer.is_closing = true);
+        self.write(0, Method::Close { code: 200, text: "", class: 0, method: 0 });
+        Ok(())
+    }
+
+    fn deadline_ms(&self) -> Option<u64> {
+        self.transport.deadline_ms()
+    }
+
+    fn flush(&mut self, now_ms: u64) -> Result<(), Lost> {
+        if self.transport.tick(now_ms)? {
+            Frame::Heartbeat.encode(0, &mut self.transport.output);
+        }
+        Ok(())
+    }
+
+    fn take_output(&mut self, out: &mut Vec<u8>, limit: usize) -> bool {
+        self.transport.take_output(out, limit)
+    }
+
+    fn is_finished(&self) -> bool {
+        self.transport.is_finished
+    }
+
+    fn missing_queues(&self) -> Vec<String> {
+        let all = self.senders.values().chain(self.consumers.values().map(|consumer| &consumer.address));
+        all.filter(|address| self.lacks_queue && !address.starts_with("topic://")).cloned().collect()
+    }
+}
