@@ -59,6 +59,7 @@ const PARTS: &[Part] = &[
     ("sim", "sim --network --seeds 2000", false),
     ("sim-topics", "sim --topics --seeds 2000", false),
     ("sim-cluster", "sim --cluster --seeds 5000", false),
+    ("amqp091", "test openwire -- --feature rabbitmq", false),
     ("amqp091", "sim --amqp091 --seeds 1000", false),
     ("amqp091", "sim --amqp091 --cluster --seeds 1000", false),
     ("amqp091", "crash --balanced 100 --amqp091 --alone", false),

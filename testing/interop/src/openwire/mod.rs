@@ -1,6 +1,7 @@
-//! Checks with the stock ActiveMQ and Artemis clients, each on fresh brokers. Their Java side is in `clients/java/openwire`.
+//! Checks with the stock ActiveMQ, Artemis and RabbitMQ clients, each on fresh brokers. Their Java side is in `clients/java/openwire`.
 
 mod codec;
+mod rabbitmq;
 mod spring_xa;
 mod transit;
 
@@ -38,6 +39,13 @@ pub(crate) const CHECKS: &[Check] = &[
     ("balanced", Size::Sample, balanced),
     ("core-jms", Size::Sample, core_jms),
     ("core-starter", Size::Sample, |rig| rig.on_fresh_broker(&["core-spring"]).map(Some)),
+    ("rabbitmq-spring", Size::Sample, |rig| rig.on_fresh_broker(&["spring-amqp"]).map(Some)),
+    ("rabbitmq-pika", Size::OnRequest, |rig| rabbitmq::run(rig, "pika")),
+    ("rabbitmq-amqplib", Size::OnRequest, |rig| rabbitmq::run(rig, "amqplib")),
+    ("rabbitmq-dramatiq", Size::OnRequest, |rig| rabbitmq::run(rig, "dramatiq")),
+    ("rabbitmq-go", Size::OnRequest, |rig| rabbitmq::run(rig, "go")),
+    ("rabbitmq-kombu", Size::OnRequest, |rig| rabbitmq::run(rig, "kombu")),
+    ("rabbitmq-celery", Size::OnRequest, |rig| rabbitmq::run(rig, "celery")),
     ("transit-postgres", Size::Full, transit::from_postgres),
     ("failover-cuts", Size::Full, |rig| rig.on_fresh_broker(&["cuts"]).map(Some)),
     ("classic-tests", Size::Full, classic_tests),

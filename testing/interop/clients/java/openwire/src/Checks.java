@@ -33,6 +33,7 @@ public final class Checks {
         case "receive" -> Samples.receive(session(openWire("")), arguments[1]);
         case "spring" -> SpringStarter.run("activemq", "artemis.Artemis");
         case "core-spring" -> SpringStarter.run("artemis", "activemq.ActiveMQ");
+        case "spring-amqp" -> SpringAmqp.run();
         case "core" -> CoreJms.run();
         case "balanced" -> Balanced.run();
         case "cuts" -> FailoverCuts.run();
