@@ -25,13 +25,14 @@ cargo xtask bench KIND
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
   postgres replicated    PostgreSQL with two replicas beside RabbitMQ on three nodes
   openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
+  perftest [ARGS…]       B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline
 
-B1 to B6, bridge, client, openwire and tls use the `dist` profile and the others `release`; `--profile NAME` overrides it.
+B1 to B6, bridge, client, openwire, perftest and tls use the `dist` profile and the others `release`; `--profile NAME` overrides it.
 `cargo xtask bench B1 --help` lists all arguments of the scenarios.
 ";
 
@@ -55,7 +56,7 @@ impl Wanted {
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
             Some("quick" | "console" | "fanout" | "postgres") => ("packhorse-bench", "release"),
-            Some("bridge" | "client" | "openwire" | "tls") => ("packhorse-bench", "dist"),
+            Some("bridge" | "client" | "openwire" | "perftest" | "tls") => ("packhorse-bench", "dist"),
             Some("instructions") => {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")

@@ -12,6 +12,7 @@ mod flood;
 mod load;
 mod moving;
 mod openwire;
+mod perftest;
 mod pipe;
 mod postgres;
 mod probe;
@@ -63,6 +64,8 @@ enum Verb {
     Postgres(postgres::Options),
     /// B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
     Openwire(openwire::Options),
+    /// B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
+    Perftest(perftest::Options),
     /// Bridges: throughput, many queues, and brokers of other makers
     Bridge(bridge::Options),
     /// B2 over TCP, over TLS, and over TLS during wrong passwords and stalled handshakes
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
         Verb::Console(options) => console::run(&options),
         Verb::Postgres(options) => postgres::run(&options).map_err(|error| error.to_string()),
         Verb::Openwire(options) => openwire::run(&options).map_err(|error| error.to_string()),
+        Verb::Perftest(options) => perftest::run(&options).map_err(|error| error.to_string()),
         Verb::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Verb::Quick(options) => quick::run(&options),
         Verb::Bridge(options) => bridge::run(&options),
