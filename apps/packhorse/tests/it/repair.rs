@@ -5,6 +5,7 @@ mod backlog;
 mod definitions;
 mod explain;
 mod messages;
+mod rabbitmq;
 mod transfer;
 
 use crate::common::Broker;

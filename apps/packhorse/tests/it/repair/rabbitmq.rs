@@ -1,0 +1,96 @@
+//! RabbitMQ's definitions and HTTP API.
+
+use super::*;
+use crate::users::basic;
+use serde_json::json;
+
+fn definitions() -> Value {
+    json!({
+        "vhosts": [{ "name": "shop", "limits": { "max-queues": 9 } }],
+        "policies": [{ "vhost": "shop", "name": "ttl", "pattern": "^ord", "definition": { "message-ttl": 600_000, "ha-mode": "all" } }],
+        "queues": [
+            { "vhost": "shop", "name": "orders", "durable": true, "arguments": { "x-queue-type": "quorum", "x-max-length": 5 } },
+            { "vhost": "shop", "name": "log", "arguments": { "x-queue-type": "stream" } },
+            { "vhost": "/", "name": "secret" },
+        ],
+        "exchanges": [{ "vhost": "shop", "name": "e", "type": "topic" }, { "name": "h", "type": "x-consistent-hash" }],
+        "bindings": [
+            { "vhost": "shop", "source": "e", "destination": "orders", "routing_key": "a.*" },
+            { "vhost": "shop", "source": "amq.match", "destination": "orders", "arguments": { "n": 1, "any": null } },
+            { "vhost": "shop", "source": "e", "destination": "log" },
+        ],
+    })
+}
+
+#[test]
+fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
+    let (rig, other) = (Rig::start(), Rig::start());
+    rig.write("old.json", format!("\u{feff}{:#}", definitions()));
+    let report = rig.run("import old.json");
+    for part in
+        ["ha-mode is left out", "must be classic or quorum", "x-consistent-hash", "log\" is not imported", "changed: 5"]
+    {
+        assert!(report.contains(part), "{part} in {report}");
+    }
+    rig.run("definitions import definitions.toml");
+    assert_eq!(rig.run("definitions import old.json"), "7 unchanged\n");
+    assert!(rig.run("explain vhost:shop.orders").contains("with the key \"a.*\""));
+    assert_eq!(rig.json("exchange explain vhost:shop.e --routing-key a.b")["queues"], json!(["vhost:shop.orders"]));
+    rig.run("queue update vhost:shop.orders --max-messages 7");
+    let document = rig.run("definitions export");
+    other.write("saved", &document);
+    other.run("definitions import saved");
+    let other = other.crash();
+    assert_eq!(other.run("definitions export"), document);
+    assert_eq!(other.broker.queue("vhost:shop.orders")["settings"]["max_ttl_ms"], 600_000);
+    other.assert_refused("vhost delete shop", "has 1 queues");
+    other.run("vhost delete shop --force");
+    assert!(!other.run("definitions export").contains("shop"));
+}
+
+#[test]
+fn imported_users_see_and_change_only_what_they_may() {
+    let (rig, mut all) = (Rig::start(), definitions());
+    rig.write("old.json", all.to_string());
+    rig.run("definitions import old.json");
+    rig.run("send /exchanges/vhost:shop.e/a.b text");
+    let user = |(name, tags)| json!({ "name": name, "tags": tags, "password_hash": "c2FsdG77MIjIiqb/TskYgL0aSVP7BxPbwCKZYP3jqPBTt2hD" });
+    all["users"] = [("admin", "administrator"), ("ann", ""), ("guest", "administrator")].map(user).into();
+    all["permissions"] = json!([{ "user": "ann", "vhost": "shop", "configure": "", "write": ".*", "read": "^log" }]);
+    rig.write("old.json", all.to_string());
+    rig.run("definitions import old.json");
+    let rig = rig.crash();
+    let ask = |user, line: &str| {
+        let (method, path) = line.split_once(' ').unwrap();
+        let body = if matches!(method, "PUT" | "POST") { r#"{"type": "direct", "routing_key": "k"}"# } else { "" };
+        call(&rig.broker, &[basic(user)], method, &format!("/api/{path}"), body)
+    };
+    let page = ask("ann", "GET queues?page=1&name=%5Eo&use_regex=true").1;
+    let queue = &page["items"][0];
+    assert_eq!(
+        json!([page["total_count"], queue["vhost"], queue["name"], queue["messages_ready"]]),
+        json!([1, "shop", "orders", 1])
+    );
+    assert_eq!(queue["message_stats"]["publish_details"]["rate"], 0.0);
+    assert_eq!(ask("guest", "GET queues").0, 401);
+    for (line, status) in [
+        ("GET overview", 200),
+        ("GET connections/", 200),
+        ("GET queues/%2F/secret", 200),
+        ("GET queues/none", 404),
+        ("GET bindings", 200),
+        ("GET queues/shop/orders/bindings", 200),
+        ("PUT queues/shop/q", 201),
+        ("PUT exchanges/shop/x", 201),
+        ("POST bindings/shop/e/x/q/q", 201),
+        ("DELETE bindings/shop/e/x/q/q/k", 204),
+        ("DELETE exchanges/shop/x", 204),
+        ("DELETE queues/shop/orders?if-empty=true", 400),
+        ("DELETE queues/shop/orders/contents", 204),
+        ("DELETE vhosts/shop", 204),
+        ("PUT vhosts/shop", 201),
+        ("GET queues/shop", 200),
+    ] {
+        assert_eq!(["ann", "admin"].map(|user| ask(user, line).0), [403, status], "{line}");
+    }
+}
