@@ -12,6 +12,8 @@ use std::hash::BuildHasher;
 const CONNECTION_BYTES: u64 = 16 << 10;
 /// A read or write of up to this size leaves a connection idle.
 const HEARTBEAT_BYTES: usize = 10;
+/// How both AMQP 1.0 and AMQP 0-9-1 can begin.
+const SHARED_HEADER: &[u8] = b"AMQP\0";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -26,7 +28,8 @@ struct ConnectionSlot {
     state: State,
     /// The connection's entry in `timers`. It may be earlier than the real deadline.
     timer_ms: Option<u64>,
-    has_received: bool,
+    /// How much of [`SHARED_HEADER`] has arrived, until the protocol is known.
+    header_bytes: Option<u8>,
 }
 
 pub(super) struct Connections {
@@ -64,7 +67,7 @@ impl Connections {
         let slot = self.slots.vacant_key();
         let origin = LinkRef { shard: self.shard, slot: slot as u32, connection: id, link: 0, generation: 0 };
         let frontend = create(origin, self.by_id.hasher().hash_one(id));
-        self.slots.insert(ConnectionSlot { id, frontend, state: State::Idle, timer_ms: None, has_received: false });
+        self.slots.insert(ConnectionSlot { id, frontend, state: State::Idle, timer_ms: None, header_bytes: Some(0) });
         self.by_id.insert(id, slot);
         self.touch(slot);
     }
@@ -181,9 +184,13 @@ impl Connections {
         let Some(&slot) = self.by_id.get(&id) else { return };
         self.note_traffic(broker, slot, bytes.len());
         if let Some(connection) = self.touch(slot) {
-            if !std::mem::replace(&mut connection.has_received, true) {
-                connection.frontend.check_greeting(broker, bytes);
+            let Some(held) = connection.header_bytes.take() else { return connection.frontend.receive(broker, bytes) };
+            let bytes = &[&SHARED_HEADER[..held.into()], bytes].concat();
+            if SHARED_HEADER.starts_with(bytes) && matches!(connection.frontend, Frontend::Amqp10(_)) {
+                connection.header_bytes = Some(bytes.len() as u8);
+                return;
             }
+            connection.frontend.check_greeting(broker, bytes);
             connection.frontend.receive(broker, bytes);
         }
     }
