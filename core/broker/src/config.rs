@@ -5,6 +5,9 @@ use packhorse_queue::IdBounds;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
+/// The version that clients of AMQP 0-9-1 are told, because they choose features by it.
+pub const RABBITMQ_VERSION: &str = "4.2.0";
+
 /// Limits and defaults of a node (`docs/configuration.md`). All sizes in bytes, times in ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {

@@ -58,7 +58,7 @@ pub use command::{SettingsCommand, SettingsReport};
 pub use command::{Span, SpanEvent, Spans, TraceParent};
 pub use command::{StoredUsers, UserCommand};
 pub use command::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
-pub use config::{Config, ConfigError, TransactionConfig};
+pub use config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
 pub use greeting::{GREETING_BYTES, Greeting};
 pub use io::{
     BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail, Protocol, Security,
@@ -78,6 +78,3 @@ pub use packhorse_selector::Selector;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
 pub use shard::{Recovery, Shard};
-
-/// The version that clients of AMQP 0-9-1 are told, because they choose features by it.
-pub const RABBITMQ_VERSION: &str = "4.2.0";

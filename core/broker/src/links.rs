@@ -36,7 +36,9 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use crate::mail::XaMode;
-pub(crate) use crate::topology::{ServiceName, check_not_service, virtual_topic_of};
+pub(crate) use crate::topology::{
+    ServiceName, arguments, check_not_service, exchange_address, located, virtual_topic_of,
+};
 pub(crate) use access::check_no_virtual_host;
 pub(crate) use agent::Agent;
 pub(crate) use browsing::{Browsing, CURSORS, Holder};

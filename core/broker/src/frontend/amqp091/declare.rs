@@ -5,8 +5,8 @@ use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, shown};
 use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::Error;
 use crate::links::Broker;
+use crate::links::arguments;
 use crate::mail::{Declaration, DeclaredQueue, Exchange, ExchangeBinding, ExchangeChange, QueueAction};
-use crate::topology::arguments;
 use packhorse_amqp091::{Method, Table};
 use packhorse_model::{QueueName, split_host};
 

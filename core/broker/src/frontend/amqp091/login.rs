@@ -45,7 +45,7 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
     let properties = Table::encode([
         ("capabilities", Value::Table(Table(&capabilities))),
         ("product", "Packhorse".into()),
-        ("version", crate::RABBITMQ_VERSION.into()),
+        ("version", crate::config::RABBITMQ_VERSION.into()),
         ("platform", concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into()),
         ("cluster_name", broker.env().config.broker_name.as_str().into()),
     ]);

@@ -1,3 +1,5 @@
+//! Virtual hosts: separate names, rights and limits.
+
 use super::client::Rabbit;
 use crate::permissions::users;
 use crate::world::each;
