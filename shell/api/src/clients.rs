@@ -1,7 +1,7 @@
 //! Connections, sessions and links.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Who is at the other end of a connection.
 #[derive(Deserialize, Serialize)]
@@ -38,6 +38,9 @@ pub struct Connection {
     pub protocol: String,
     /// The virtual host.
     pub vhost: Option<String>,
+    /// The first 16 text properties of an AMQP 0-9-1 client, such as `product`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub properties: BTreeMap<String, String>,
     /// Whether it was accepted over TLS.
     pub encrypted: bool,
     pub age_ms: u64,

@@ -104,6 +104,8 @@ pub struct ConnectionReport {
     pub container: String,
     /// Only AMQP 0-9-1 has another one than `/`.
     pub virtual_host: String,
+    /// The text properties of an AMQP 0-9-1 client.
+    pub properties: Vec<(String, String)>,
     /// The protocol's name.
     pub protocol: &'static str,
     /// Whether it arrived over TLS.

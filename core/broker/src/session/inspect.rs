@@ -65,6 +65,7 @@ impl Session {
                     peer: peer.address.to_string(),
                     user: clip(peer.user.name()).into(),
                     container: clip(&peer.client_id).into(),
+                    properties: peer.properties.to_vec(),
                     virtual_host: packhorse_model::host_of(&peer.host_prefix).into(),
                     protocol,
                     encrypted: self.login.channel.encrypted,

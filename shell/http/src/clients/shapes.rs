@@ -12,6 +12,7 @@ pub(super) fn connection((blocked, ClientReport { id, connection, links, .. }): 
     let ConnectionReport { protocol, encrypted, age_ms, sessions, .. } = connection;
     Connection {
         id: id.to_string(),
+        properties: connection.properties.iter().cloned().collect(),
         vhost: Some(connection.virtual_host.clone()),
         client: client(connection),
         protocol: protocol.into(),

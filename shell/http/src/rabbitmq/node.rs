@@ -56,14 +56,16 @@ pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, P
 }
 
 pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
-    let show = |Connection { id, client, protocol, vhost, encrypted, age_ms, sessions, blocked, .. }| {
+    let show = |Connection {
+                    id, client, protocol, vhost, properties, encrypted, age_ms, sessions, blocked, ..
+                }| {
         let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
         json!({
             "name": format!("{} -> {id}", client.peer), "id": id, "node": id.split_once('@').map_or(&*call.app().node.name, |it| it.1),
             "vhost": vhost.as_deref().unwrap_or("/"), "user": client.user, "peer_host": host, "peer_port": port.parse::<u16>().ok(),
             "protocol": if protocol == "amqp-0-9-1" { "AMQP 0-9-1" } else { &protocol }, "ssl": encrypted, "type": "network", "channels": sessions,
             "state": if blocked.blocked { "blocked" } else { "running" }, "connected_at": crate::node::wall_ms().saturating_sub_unsigned(age_ms),
-            "user_provided_name": client.container, "client_properties": { "connection_name": client.container },
+            "user_provided_name": client.container, "client_properties": properties,
         })
     };
     Ok(call.list::<ConnectionPage>("/connections", "").await?.into_iter().map(show).collect())
