@@ -34,7 +34,7 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
     }
     rig.run("definitions import definitions.toml");
     assert_eq!(rig.run("definitions import old.json"), "7 unchanged\n");
-    assert!(rig.run("explain vhost:shop.orders").contains("with the key \"a.*\""));
+    assert!(rig.run("queue explain vhost:shop.orders").contains("with the key \"a.*\""));
     assert_eq!(rig.json("exchange explain vhost:shop.e --routing-key a.b")["queues"], json!(["vhost:shop.orders"]));
     rig.run("queue update vhost:shop.orders --max-messages 7");
     let document = rig.run("definitions export");
