@@ -135,6 +135,19 @@ pub(crate) async fn bindings_from(app: &App, exchange: &str) -> Result<Vec<Bindi
     all.or_else(|problem| if problem.status == 404 { Ok(Vec::new()) } else { Err(problem) })
 }
 
+/// Returns the queues that a message would reach.
+pub(crate) async fn route(
+    app: &App,
+    exchange: String,
+    key: String,
+    headers: packhorse_broker::Arguments,
+) -> Result<Vec<String>, Problem> {
+    match ask(app, RoutingCommand::Route(exchange, key, headers)).await? {
+        RoutingReply::Queues(queues) => Ok(queues),
+        _ => Err(Problem::unexpected_reply()),
+    }
+}
+
 async fn ask_exchange(app: &App, command: RoutingCommand) -> StatusAnswer<Exchange> {
     let RoutingReply::Exchange(exchange, is_new) = ask(app, command).await? else {
         return Err(Problem::unexpected_reply());
@@ -206,10 +219,7 @@ pub(crate) async fn explain(State(app): Shared, request: ApiRequest) -> Answer<R
     let headers: Map<_, _> =
         serde_json::from_str(text).map_err(|_| invalid_parameter("headers", text, "a JSON object"))?;
     let subject = format!("A message for exchange {name:?} with the routing key {key:?}");
-    let RoutingReply::Queues(queues) = ask(&app, RoutingCommand::Route(name, key, read_arguments(headers)?)).await?
-    else {
-        return Err(Problem::unexpected_reply());
-    };
+    let queues = route(&app, name, key, read_arguments(headers)?).await?;
     let explanation = match &queues[..] {
         [] => {
             format!("{subject} reaches no queue, so it is dropped or returned; add a binding or an alternate exchange.")

@@ -3,6 +3,7 @@
 mod call;
 mod exchanges;
 mod lists;
+mod messages;
 mod node;
 mod queues;
 mod rates;
@@ -66,6 +67,12 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
     let (path, call) = (Vec::from_iter(names.iter().map(|name| &**name)), &Call::read(server, request).await?);
     let status = match (method.as_str(), &path[..]) {
         ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => return Ok(Json(answer).into_response()),
+        ("POST", ["exchanges", host, name, "publish"]) => {
+            return Ok(Json(messages::publish(call, host, name).await?).into_response());
+        }
+        ("POST", ["queues", host, name, "get"]) => {
+            return Ok(Json(messages::get(call, &call.qualify(host, name).await?).await?).into_response());
+        }
         ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
         ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
         ("DELETE", ["connections", name]) => node::close_connection(call, name).await?,

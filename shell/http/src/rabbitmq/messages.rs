@@ -84,7 +84,13 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     };
     let mut routed = false;
     for queue in queues {
-        match call.change(Method::POST, &format!("/queues/{}/messages", encode(&queue)), &message).await {
+        let path = format!("/queues/{}", encode(&queue));
+        let send = async {
+            // The send alone would create a missing queue.
+            call.change(Method::GET, &path, &Value::Null).await?;
+            call.change(Method::POST, &format!("{path}/messages"), &message).await
+        };
+        match send.await {
             Ok(_) => routed = true,
             Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
             Err(problem) => return Err(problem),

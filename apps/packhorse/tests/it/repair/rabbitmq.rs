@@ -60,9 +60,10 @@ fn imported_users_see_and_change_only_what_they_may() {
     rig.write("old.json", all.to_string());
     rig.run("definitions import old.json");
     let rig = rig.crash();
+    let fields = json!({ "type": "direct", "routing_key": "k", "count": 1, "ackmode": "ack_requeue_true", "payload": "", "payload_encoding": "string" }).to_string();
     let ask = |user, line: &str| {
         let (method, path) = line.split_once(' ').unwrap();
-        let body = if matches!(method, "PUT" | "POST") { r#"{"type": "direct", "routing_key": "k"}"# } else { "" };
+        let body = if matches!(method, "PUT" | "POST") { &fields } else { "" };
         call(&rig.broker, &[basic(user)], method, &format!("/api/{path}"), body)
     };
     let page = ask("ann", "GET queues?page=1&name=%5Eo&use_regex=true").1;
@@ -80,6 +81,8 @@ fn imported_users_see_and_change_only_what_they_may() {
         ("GET queues/none", 404),
         ("GET bindings", 200),
         ("GET queues/shop/orders/bindings", 200),
+        ("POST queues/shop/orders/get", 200),
+        ("POST exchanges/%2F/amq.topic/publish", 200),
         ("PUT queues/shop/q", 201),
         ("PUT exchanges/shop/x", 201),
         ("POST bindings/shop/e/x/q/q", 201),
@@ -93,4 +96,28 @@ fn imported_users_see_and_change_only_what_they_may() {
     ] {
         assert_eq!(["ann", "admin"].map(|user| ask(user, line).0), [403, status], "{line}");
     }
+}
+
+#[test]
+fn messages_can_be_published_and_fetched_over_http() {
+    let rig = Rig::start();
+    rig.write("old.json", definitions().to_string());
+    rig.run("definitions import old.json");
+    let post = |path: &str, body: Value| call(&rig.broker, &[], "POST", &format!("/api/{path}"), &body.to_string());
+    let properties = json!({ "delivery_mode": 2, "priority": 3, "type": "t", "timestamp": 7, "headers": { "n": 1 } });
+    for (exchange, key, routed) in [("e", "a.b", true), ("e", "b", false), ("amq.default", "secret", false)] {
+        let body =
+            json!({ "routing_key": key, "payload": "/w==", "payload_encoding": "base64", "properties": properties });
+        assert_eq!(post(&format!("exchanges/shop/{exchange}/publish"), body).1, json!({ "routed": routed }), "{key}");
+    }
+    let get = |mode| post("queues/shop/orders/get", json!({ "count": "5", "ackmode": mode })).1;
+    for mode in ["ack_requeue_true", "ack_requeue_false"] {
+        let answer = get(mode);
+        let fields = ["payload", "exchange", "routing_key"].map(|name| &answer[0][name]);
+        assert_eq!(json!(fields), json!(["/w==", "e", "a.b"]), "{answer}");
+        for (name, value) in properties.as_object().unwrap() {
+            assert_eq!(&answer[0]["properties"][name], value);
+        }
+    }
+    assert_eq!(get("ack_requeue_true"), json!([]));
 }
