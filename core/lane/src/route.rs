@@ -67,6 +67,13 @@ impl Route {
         self.transfers = self.transfers.min(1);
     }
 
+    /// Forgets the visits to the other nodes of `broker`'s cluster, which are all equally far from home.
+    pub fn forget_other_nodes(&mut self, broker: BrokerId) {
+        let own_hops = self.hops_to(broker);
+        self.visited.retain(|(tag, hops)| *tag == broker.into() || Some(*hops) != own_hops);
+        self.forgive_transfers();
+    }
+
     /// Returns the hops from home to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
         let visit = self.visited.iter().find(|(tag, _)| *tag == broker.into());

@@ -119,6 +119,11 @@ impl Outgoing {
         if lends {
             route.rebase(rules.own, env.id);
         }
+        let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
+        // Otherwise it would wait before it goes to a former borrower, while the rest of its group would not.
+        if !is_loan && rules.max_hops.is_none() && before.is_some_and(|route| Origin::lender(route).is_some()) {
+            route.forget_other_nodes(rules.own);
+        }
         if rules.local == Local::Finished {
             route.forgive_transfers();
         }
@@ -127,7 +132,7 @@ impl Outgoing {
         }
         route.extend(rules.peer, rules.hops(&route));
         let mut encoded = route.encode();
-        encoded.extend((lends || rules.cargo.scope == Scope::LentBy(rules.peer)).then_some(LENT));
+        encoded.extend(is_loan.then_some(LENT));
         encoded
     }
 

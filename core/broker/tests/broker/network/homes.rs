@@ -191,6 +191,30 @@ fn a_drain_sends_a_group_after_its_first_messages() {
 }
 
 #[test]
+fn a_drained_group_stays_in_order_when_a_part_of_it_has_been_lent_before() {
+    for (first, second) in [(B, C), (C, B)] {
+        clusters(|mesh| {
+            declare(mesh, &[]);
+            let borrower = Consumer::new(mesh, first, "q", 3);
+            send(mesh, A, "q", (0..3).map(|n| grouped(n, "g")));
+            mesh.pass(500);
+            mesh[first].kill(borrower.c);
+            mesh.pass(5_000);
+            send(mesh, A, "q", (3..6).map(|n| grouped(n, "g")));
+            mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+            let owner = Consumer::new(mesh, second, "q", 1);
+            let next = Consumer::new(mesh, first, "q", 99);
+            // Activity after `next` has come makes the return delay apply.
+            mesh[second][owner.c].receiver("q", 1);
+            mesh.pass(100);
+            mesh[second].kill(owner.c);
+            mesh.pass(5_000);
+            assert_eq!(next.numbers(mesh), Vec::from_iter(0..6));
+        });
+    }
+}
+
+#[test]
 fn a_drain_keeps_sending_groups_to_one_node_when_the_consumers_move() {
     for (first, second) in [(B, C), (C, B)] {
         clusters(|mesh| {
