@@ -38,6 +38,8 @@ pub(crate) enum Control<'a> {
     RevokeCredit,
     /// Returns the deliveries that have not been sent to their queue.
     ReturnPending,
+    /// Returns them flagged as redelivered, but without using an attempt.
+    AbandonPending,
     /// Stops dispatch until [`Control::EndHalt`], and sends `Answer::Halted` to this link.
     Halt(LinkRef),
     /// Returns all deliveries of a halted consumer. Those for which the function is true were seen, and use an attempt.
@@ -161,7 +163,8 @@ impl Consumer {
                 self.pass_credit(broker, window);
             }
             Control::RevokeCredit => self.pass_credit(broker, Window { credit: 0, drain: false }),
-            Control::ReturnPending => self.return_pending(broker),
+            Control::ReturnPending => self.return_pending(broker, &Outcome::ReturnUnseen),
+            Control::AbandonPending => self.return_pending(broker, &Outcome::ReturnLost { attempted: false }),
             Control::Halt(answer_to) => {
                 self.halted = true;
                 if self.id == ALL_NODES {
@@ -373,14 +376,14 @@ impl Consumer {
     /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
     pub(crate) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
         self.set_acquisition(txns, Acquisition::Suspended);
-        self.return_pending(broker);
+        self.return_pending(broker, &Outcome::ReturnUnseen);
         self.pass_credit(broker, window);
     }
 
     /// Returns the deliveries that have not been sent to their queue.
-    fn return_pending(&mut self, broker: &mut Broker<'_>) {
+    fn return_pending(&mut self, broker: &mut Broker<'_>, outcome: &Outcome) {
         while let Some(deliver) = self.pending.pop_front() {
-            self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
+            self.settle_key(broker, deliver.key, outcome.clone(), None);
         }
     }
 
@@ -399,7 +402,7 @@ impl Consumer {
         self.set_acquisition(txns, Acquisition::Suspended);
         if reason == CloseReason::Shutdown {
             broker.request(self.queue, Request::Credit { consumer: self.id, limit: 0, further: 0, drain: false });
-            self.return_pending(broker);
+            self.return_pending(broker, &Outcome::ReturnUnseen);
         }
         broker.request(self.queue, Request::Unsubscribe { consumer: self.id, reason });
         broker.release_name(self.link);

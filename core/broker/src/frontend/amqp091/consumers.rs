@@ -351,7 +351,9 @@ impl Consumers {
         }
         shared.streaming.take_if(|link| *link == terms.link);
         pump.control_consumer(broker, Control::RevokeCredit);
-        pump.control_consumer(broker, Control::ReturnPending);
+        // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
+        let is_lost = reason == CloseReason::Lost;
+        pump.control_consumer(broker, if is_lost { Control::AbandonPending } else { Control::ReturnPending });
         let reason = match (reason, terms.unacked) {
             // The messages return flagged, but without using an attempt.
             (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
