@@ -57,6 +57,8 @@ pub(super) struct Publisher {
     published: u64,
     answered: u64,
     highest: u64,
+    /// The latest mandatory message that went to a single queue.
+    last_required: u64,
 }
 
 impl Publisher {
@@ -184,6 +186,9 @@ impl Publisher {
             Err(error) if error.kind == ErrorKind::NotJoined => (Fate::Refused(error.into()), 0),
             Err(error) => return Err(error.into()),
         };
+        if is_mandatory && matches!(fate, Fate::Stored(1)) {
+            self.last_required = self.published + u64::from(self.confirms);
+        }
         let user = shared.session.peer.user.user().filter(|_| broker.env().populates_user_id);
         let stored = Properties { user_id: user.map(|name| name.as_bytes()).or(properties.user_id), ..properties };
         let incoming = Incoming { envelope, properties: stored, length, delay_ms, broker_ms: broker.env().broker_ms };
@@ -278,7 +283,10 @@ impl Publisher {
     #[cold]
     fn on_refused(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, confirm: Option<u64>, error: &Error) {
         // It is as if the queue had been deleted just after the message arrived. Its other queues have stored it.
-        if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) {
+        // But a mandatory message may then be in no queue, and it is too late to return it.
+        if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
+            && confirm.is_none_or(|tag| tag > self.last_required)
+        {
             return confirm.into_iter().for_each(|tag| self.confirm(shared, tag, tag));
         }
         shared.warn(broker, error);
