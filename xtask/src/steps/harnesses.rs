@@ -136,7 +136,14 @@ pub(super) fn openwire(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let mut driver = Command::new(program(context, "packhorse-interop")?);
     driver.args(["--openwire", "--broker"]).arg(program(context, "packhorse")?).args(&context.passed_on);
-    summary(run(context, driver.args(context.sample.then_some("--sample")), "openwire")?)
+    let finished = run(context, driver.args(context.sample.then_some("--sample")), "openwire")?;
+    let has_run =
+        finished.output.lines().any(|line| line.starts_with("rabbitmq-amqplib") && !line.ends_with("skipped"));
+    context
+        .record
+        .clients
+        .insert("rabbitmq".into(), if has_run { "run" } else { "skipped: needs Java and npm" }.into());
+    summary(finished)
 }
 
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
@@ -147,7 +154,7 @@ pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     let mut driver = interop::command(&driver, &broker, &report, &context.root, &context.passed_on);
     let finished = run(context, driver.args(context.sample.then_some("--sample")), "interop")?;
     if let Ok(text) = fs::read_to_string(&report) {
-        context.record.clients = interop::clients(&text)?;
+        context.record.clients.extend(interop::clients(&text)?);
     }
     summary(finished)
 }

@@ -41,7 +41,7 @@ pub(crate) const CHECKS: &[Check] = &[
     ("core-starter", Size::Sample, |rig| rig.on_fresh_broker(&["core-spring"]).map(Some)),
     ("rabbitmq-spring", Size::Sample, |rig| rig.on_fresh_broker(&["spring-amqp"]).map(Some)),
     ("rabbitmq-pika", Size::OnRequest, |rig| rabbitmq::run(rig, "pika")),
-    ("rabbitmq-amqplib", Size::OnRequest, |rig| rabbitmq::run(rig, "amqplib")),
+    ("rabbitmq-amqplib", Size::Sample, |rig| rabbitmq::run(rig, "amqplib")),
     ("rabbitmq-dramatiq", Size::OnRequest, |rig| rabbitmq::run(rig, "dramatiq")),
     ("rabbitmq-go", Size::OnRequest, |rig| rabbitmq::run(rig, "go")),
     ("rabbitmq-kombu", Size::OnRequest, |rig| rabbitmq::run(rig, "kombu")),

@@ -5,6 +5,9 @@ use std::net::TcpListener;
 use std::process::Command;
 
 pub(super) fn run(rig: &Rig<'_>, client: &str) -> Outcome {
+    if client == "amqplib" && Command::new("npm").arg("--version").output().is_err() {
+        return Ok(None);
+    }
     let (broker, mut command) = (rig.broker(&[])?, Command::new("timeout"));
     command
         .arg(TIMEOUT.as_secs().to_string())
