@@ -107,6 +107,11 @@ impl Debts {
         }
     }
 
+    /// On a new home: returns the former one if any of its messages is here, also with a consumer.
+    pub(super) fn former_home(&self) -> Option<BrokerId> {
+        self.0.keys().next().copied()
+    }
+
     /// On a home: returns the former home whose messages still go before all others.
     pub(super) fn inherited(&mut self, env: &mut Env<'_>, has_credit: bool) -> Option<BrokerId> {
         self.0.retain(|&lender, debt| {
@@ -114,6 +119,6 @@ impl Debts {
             debt.first.take_if(|_| !has_credit);
             first(env).is_some() && !(has_credit && debt.is_stale(env, INHERITED_STALE_MS, first))
         });
-        self.0.keys().next().copied()
+        self.former_home()
     }
 }

@@ -93,6 +93,7 @@ impl Home {
         debts: &mut Debts,
         has_credit: bool,
     ) -> Option<BrokerId> {
+        self.former = self.former.or(debts.former_home());
         if let Some(former) = debts.inherited(visit.env, has_credit) {
             (self.former, self.starved_ms) = (Some(former), None);
             return self.former;
