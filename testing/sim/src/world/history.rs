@@ -76,6 +76,10 @@ impl History<'_> {
     pub(super) fn damaged(&mut self, messages: &[MessageId]) {
         for message in messages {
             if message.producer == PUBLISHER {
+                // The body of the first publication is eight zeros, with which other content may end too.
+                if self.books.topics.oracle.sent() == 0 {
+                    continue;
+                }
                 self.books.topics.oracle.note_damaged(message.sequence);
             }
             self.put(&Event::Damaged { message: *message });
