@@ -641,6 +641,17 @@ impl Queue {
         self.departures(turn, out).leave_delayed(departure, eligible)
     }
 
+    /// As [`Queue::leave`], for entries that came over lanes, the newest first. Each call looks at all of them.
+    pub fn leave_newest(
+        &mut self,
+        departure: Departure,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Departed> {
+        self.departures(turn, out).leave_newest(departure, eligible)
+    }
+
     /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
     pub fn backlog(
         &mut self,

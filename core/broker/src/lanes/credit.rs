@@ -110,6 +110,10 @@ impl Station {
             if !has_definitions_of(env, pairing) || pairing.passage.intake == Intake::Closed {
                 count = 0;
             }
+            if self.is_returning_leftovers(pairing) {
+                count = 0;
+                self.incoming[at].revoke_credit(env);
+            }
             self.incoming[at].grant(env, count, max_message_bytes, shortage);
         }
     }

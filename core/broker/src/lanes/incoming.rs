@@ -332,6 +332,14 @@ impl Incoming {
         }
     }
 
+    /// Refuses the messages that are already on their way, until credit is granted again.
+    pub(super) fn revoke_credit(&mut self, env: &mut Env<'_>) {
+        self.granted = 0;
+        if self.upload.is_some() {
+            self.refuse(env, MessageRefusal::Busy);
+        }
+    }
+
     fn respond(&mut self, env: &mut Env<'_>, step: impl FnOnce(&mut Target, &mut Vec<TargetAction>)) {
         let mut actions = Vec::new();
         step(&mut self.target, &mut actions);

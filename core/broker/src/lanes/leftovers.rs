@@ -1,12 +1,20 @@
 //! Returns the messages that consumers have left behind to their first node, while that still has later ones.
 //!
 //! They resume their positions there. If they waited for demand, the next consumer would get the later messages first.
+//!
+//! A consumer may attach here, and either node may crash, at any point of a return. Three rules keep the order:
+//!
+//! 1. The newest message goes first, so what remains here is always older than what the first node has.
+//! 2. This node takes nothing from the first node while leftovers are on their way.
+//! 3. A leftover forgets its visit, so that no return delay holds it back.
 
 use super::Env;
 use super::pairing::Pairing;
 use super::passage::{Flow, Scope};
 use super::station::Station;
 use crate::options::LaneOptions;
+use packhorse_lane::Route;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueKind, QueueName};
 
 /// How long leftovers wait for another local consumer.
@@ -23,6 +31,13 @@ impl Station {
         self.steer(node, Flow::Usual, Scope::All);
     }
 
+    /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of their sequence.
+    pub(super) fn is_returning_leftovers(&self, to: &Pairing) -> bool {
+        self.outgoing.iter().any(|lane| lane.has_leftovers() && lane.id.peer == to.session.peer())
+            && to.is_node()
+            && !to.remote.evacuates
+    }
+
     fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
         for pairing in self.pairings.iter_mut().filter(|it| it.is_node() && it.session.peer() == node) {
             (pairing.passage.flow, pairing.passage.cargo.scope) = (flow, scope);
@@ -33,15 +48,17 @@ impl Station {
     fn owner_of_leftovers(&self, env: &mut Env<'_>) -> Option<BrokerId> {
         let has_more = |it: &&Pairing| it.is_node() && it.remote.supply > 0 && it.remote.refusal.is_none();
         let is_unwanted = self.activity.demand.consumers == 0
-            && (1..=MAX_LEFTOVERS).contains(&env.ready())
+            && env.ready() > 0
+            && env.queue().is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
             && self.pairings.iter().all(|it| !it.has_demand() && (it.session.is_cluster() || !it.pushes()));
         if !is_unwanted || self.custody.is_some() || !may_return(env) {
             return None;
         }
         let origin =
             env.queues.lend(env.cx, env.id, |queue, _, _| queue.first_ready().and_then(|at| queue.origin_of(at)))??;
-        let mut nodes = self.pairings.iter().filter(has_more).map(|it| it.session.peer());
-        let node = nodes.find(|node| origin.route.starts_with(&node.0))?;
+        let route = Route::decode(&origin.route).ok()?;
+        let mut nodes = self.pairings.iter().filter(has_more);
+        let node = nodes.find(|it| route.is_home(it.session.peer(), it.remote_id))?.session.peer();
         self.activity.active_ms.is_none_or(|at_ms| env.has_reached(at_ms + DELAY_MS)).then_some(node)
     }
 }

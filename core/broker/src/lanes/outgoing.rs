@@ -40,6 +40,8 @@ pub(super) struct Outgoing {
     /// Unconfirmed batches: the number after the last message, and the bytes.
     flights: VecDeque<(u64, u64)>,
     in_flight_bytes: u64,
+    /// The number after the last leftover that was sent. After a restart, any moving message may be one.
+    leftovers_end: u64,
     download: Option<Box<Download>>,
     retry_at_ms: u64,
     retry_delay_ms: u64,
@@ -62,6 +64,7 @@ impl Outgoing {
             window: 0,
             flights: VecDeque::new(),
             in_flight_bytes: 0,
+            leftovers_end: 0,
             download: None,
             retry_at_ms: 0,
             retry_delay_ms: 0,
@@ -74,6 +77,7 @@ impl Outgoing {
             None => <(QueueName, (u64, u64))>::decode(&lane.label).map_or((0, 0..0), |(_, (used, n))| (used, n..n)),
         };
         Outgoing {
+            leftovers_end: if moving.is_empty() { 0 } else { moving.end },
             source: Source::recover(lane.epoch, used, moving),
             waiting_since_ms: now_ms,
             ..Outgoing::new(lane.id)
@@ -91,6 +95,11 @@ impl Outgoing {
     /// Returns how many numbers are unresolved.
     pub(super) fn moving(&self) -> u64 {
         self.source.moving().end - self.source.moving().start
+    }
+
+    /// Returns whether [leftovers](super::leftovers) are on their way to the target.
+    pub(super) fn has_leftovers(&self) -> bool {
+        self.source.moving().start < self.leftovers_end && !matches!(self.source.phase(), Phase::Conflict(_))
     }
 
     fn current_credit(&self) -> Option<Credit> {

@@ -95,6 +95,10 @@ impl Cargo {
             }
     }
 
+    pub(super) fn is_leftovers(&self) -> bool {
+        matches!(self.scope, Scope::PublishedAt(_))
+    }
+
     pub(super) fn lends(&self, head: &Head) -> bool {
         self.lending == Lending::Everything || self.lending == Lending::Groups && head.flags.has(HeadFlags::GROUPED)
     }

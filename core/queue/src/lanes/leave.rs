@@ -3,7 +3,7 @@
 use super::Lanes;
 use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
 use crate::context::Context;
-use crate::entry::Event;
+use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::indexed::{IndexedEntries, LOAD_BYTES};
 use crate::input::Effect;
@@ -116,6 +116,28 @@ impl Departures<'_, '_> {
             self.cx.turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: number, handovers: persistent }));
         }
         backlog
+    }
+
+    /// Takes ready entries that came over lanes, the newest first. Stops at one that is paged or not durable yet.
+    pub(crate) fn leave_newest(
+        &mut self,
+        departure: Departure,
+        mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Vec<Departed> {
+        let mut arrived: Vec<Sequence> = self.cx.entries.origins().iter_from(0).flat_map(|run| run.keys()).collect();
+        let mut departed = Vec::new();
+        self.leave_each(departure, &mut departed, |entries, _, _| {
+            while let Some(sequence) = arrived.pop() {
+                let found = entries.find_live(sequence).filter(|(_, _, state)| *state != State::Staged);
+                let (level, place, state) = found.ok_or(Backlog::Ready)?;
+                let (length, origin) = (entries.slot(level, place).packed.length(), entries.reader().origin(sequence));
+                if state == State::Available && eligible(sequence, length, origin.as_ref()) {
+                    return Ok((level, place));
+                }
+            }
+            Err(Backlog::Empty)
+        });
+        departed
     }
 
     /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the due time.

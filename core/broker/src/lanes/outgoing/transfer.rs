@@ -64,6 +64,9 @@ impl Outgoing {
             max_bytes: BATCH_BYTES,
         };
         let batch = env.queues.lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
+            if rules.cargo.is_leftovers() {
+                return queue.leave_newest(departure, filter, turn, out);
+            }
             let batch = queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
             if batch.is_empty() && rules.takes_delayed {
                 queue.leave_delayed(departure, filter, turn, out)
@@ -82,6 +85,9 @@ impl Outgoing {
             }
             self.flights.push_back((self.source.leave(count).end, bytes));
             self.in_flight_bytes += bytes;
+            if rules.cargo.is_leftovers() {
+                self.leftovers_end = self.source.next_number();
+            }
             let lane_version = env.shared.outlets.get_mut(session).map_or(0, |to| to.session.lane_version);
             self.send_batch(env, rules, batch, lane_version);
         }
@@ -123,6 +129,10 @@ impl Outgoing {
         // Otherwise it would wait before it goes to a former borrower, while the rest of its group would not.
         if !is_loan && rules.max_hops.is_none() && before.is_some_and(|route| Origin::lender(route).is_some()) {
             route.forget_other_nodes(rules.own);
+        }
+        // Otherwise later messages would overtake it while it waits to come here again.
+        if rules.cargo.is_leftovers() {
+            route.forget_other_nodes(rules.peer);
         }
         if rules.local == Local::Finished {
             route.forgive_transfers();
@@ -218,6 +228,9 @@ impl Outgoing {
     /// Releases what was held for messages that are no longer in flight.
     pub(super) fn land(&mut self, env: &mut Env<'_>) {
         let (is_active, moving) = (self.source.phase() == Phase::Active, self.source.moving());
+        if moving.is_empty() {
+            self.leftovers_end = 0;
+        }
         while let Some((_, bytes)) = self.flights.pop_front_if(|(end, _)| !is_active || *end <= moving.start) {
             self.in_flight_bytes -= bytes;
             if let Some(outlet) = self.session.and_then(|session| env.shared.outlets.get_mut(session)) {

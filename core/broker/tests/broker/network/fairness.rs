@@ -54,6 +54,29 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 }
 
 #[test]
+fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
+    let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
+    meshes(2, |mesh| {
+        [A, B].into_iter().for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(1_000);
+        for (fault, turns) in (0..faults.len()).flat_map(|fault| (0..24).step_by(2).map(move |turns| (fault, turns))) {
+            mesh[A].fill("q", 0..6);
+            let c = mesh[B].client("first");
+            let r = mesh[B][c].receiver("q", 4);
+            mesh.pass(500);
+            assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
+            mesh[B][c].close();
+            mesh.pass(199);
+            mesh[B].now.mono_us += 1_000;
+            (0..turns).for_each(|_| _ = mesh.turn());
+            faults[fault](mesh);
+            let numbers = mesh.consume(B, "q", 3_000).into_iter().map(|(number, _)| number);
+            assert_eq!(Vec::from_iter(numbers), Vec::from_iter(0..6), "fault {fault} after {turns} turns");
+        }
+    });
+}
+
+#[test]
 fn messages_go_round_a_broken_link() {
     clusters(|mesh| {
         mesh.separated.push([A, C]);
