@@ -282,10 +282,11 @@ impl QueueSet {
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
             Recovered::Entry(entry) => {
-                self.memory.on_recovered_entry(&mut self.driver.slots, entry.key.queue);
+                self.memory.on_recovered(&mut self.driver.slots, entry.key.queue);
                 self.driver.apply_to(cx, entry.key.queue, Input::Recovered(entry))
             }
             Recovered::Page(page) => {
+                self.memory.on_recovered(&mut self.driver.slots, page.queue);
                 self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
             }
             Recovered::Producer(producer) => {
@@ -537,7 +538,11 @@ impl QueueSet {
                 cx.storage.seal_volatile();
             }
             let queue = &mut self.driver.slots[slot];
-            has_more |= self.driver.paging.as_mut().is_some_and(|paging| paging.page(cx, slot, queue));
+            has_more |= self
+                .driver
+                .paging
+                .as_mut()
+                .is_some_and(|paging| paging.page(cx, slot, queue, self.memory.is_crowded(cx)));
             if queue.has_discards() {
                 cx.report_discards(queue);
             }

@@ -13,7 +13,9 @@ use packhorse_store::Loaded;
 const QUEUE_BYTES: u64 = 1 << 10;
 const DUPLICATE_ID_BYTES: u64 = 272;
 /// What a queue with messages takes in addition, apart from its entries.
-const BACKLOG_BYTES: u64 = 2 << 10;
+const BACKLOG_BYTES: u64 = 2560;
+/// However small the budget, a few hundred backlogs do not crowd a shard.
+const MIN_CROWDED_BYTES: u64 = 1 << 20;
 
 /// What is accounted for one queue.
 #[derive(Debug, Default)]
@@ -28,7 +30,7 @@ pub(super) struct Memory {
     /// The sum over all footprints.
     index_bytes: u64,
     idle: IdleSlots,
-    /// The queue of the latest recovered entry.
+    /// The queue of the latest recovered entry or page.
     recovering: Option<QueueId>,
 }
 
@@ -59,12 +61,19 @@ impl Memory {
         queues as u64 * QUEUE_BYTES + duplicate_ids * DUPLICATE_ID_BYTES + self.index_bytes
     }
 
+    /// Returns whether the queues with messages take three quarters of the shard's budget without their bodies.
+    #[inline]
+    pub(super) fn is_crowded(&self, cx: &Context) -> bool {
+        self.index_bytes > MIN_CROWDED_BYTES
+            && self.index_bytes * u64::from(cx.config.shards) > cx.config.memory_bytes / 4 * 3
+    }
+
     pub(super) fn claim_loaded(&mut self, cx: &mut Context, slot: usize, loaded: &Loaded) {
         cx.storage.claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
     }
 
     /// Shrinks each queue once its entries are recovered, because none becomes idle before all are.
-    pub(super) fn on_recovered_entry(&mut self, slots: &mut Slots, queue: QueueId) {
+    pub(super) fn on_recovered(&mut self, slots: &mut Slots, queue: QueueId) {
         if let Some(slot) =
             self.recovering.replace(queue).filter(|last| *last != queue).and_then(|last| slots.find(last))
         {

@@ -1,7 +1,8 @@
 //! Divides the shard's budget of resident entries among its queues, and carries out their page loads.
 //!
 //! All queues get the same window. It halves when they use more than the budget together, and doubles when they use
-//! little, so shallow queues never page for the sake of deep ones.
+//! little, so shallow queues never page for the sake of deep ones. On a shard whose backlogs fill the budget by their
+//! number, those without consumers get the smallest window.
 
 use super::slots::Slots;
 use crate::command::Command;
@@ -40,8 +41,17 @@ impl Paging {
 
     /// Follows a queue's dispatch. Returns whether it has more to do at once.
     #[inline]
-    pub(super) fn page(&mut self, cx: &mut Context, slot: usize, queue: &mut Queue) -> bool {
-        let has_more = queue.page_out(self.window, &mut cx.storage.turn(cx.now));
+    pub(super) fn page(&mut self, cx: &mut Context, slot: usize, queue: &mut Queue, is_crowded: bool) -> bool {
+        let mut window = self.window;
+        if is_crowded && queue.consumer_demand().0 == 0 {
+            window.entries = window.page_entries.div_ceil(MIN_WINDOW_DIVISOR);
+        }
+        let has_more = queue.page_out(window, &mut cx.storage.turn(cx.now));
+        // A smaller window may start the sweeps of all queues in one turn, long before any of them counts as idle.
+        if has_more && queue.resident() == 0 && queue.consumer_demand().0 == 0 {
+            queue.page_out(window, &mut cx.storage.turn(cx.now));
+            queue.shrink_to_fit();
+        }
         self.count(slot, queue.resident());
         self.request_page(cx, queue);
         has_more

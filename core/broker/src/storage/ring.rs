@@ -136,9 +136,9 @@ impl Ring {
     }
 
     /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator. What exceeds
-    /// the whole budget displaces the rest of the cache, down to [`LEAST_BYTES`].
+    /// three quarters displaces the rest of the cache, down to [`LEAST_BYTES`].
     pub(super) fn reserve(&mut self, bytes: u64) {
-        let excess = bytes.saturating_sub(self.budget).min((self.budget / 4).saturating_sub(LEAST_BYTES));
+        let excess = bytes.saturating_sub(self.budget / 4 * 3).min((self.budget / 4).saturating_sub(LEAST_BYTES));
         self.reserved = self.budget / 4 + bytes.min(self.budget / 2) + excess;
     }
 

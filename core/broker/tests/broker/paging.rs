@@ -152,6 +152,26 @@ fn many_queues_share_one_budget() {
 }
 
 #[test]
+fn a_shard_crowded_with_backlogs_pages_even_short_ones() {
+    deep(|world| {
+        world.keep_resident(1 << 20);
+        let c = world.client("producer");
+        let mut fill = |name: &str, count| {
+            let link = world[c].sender(name);
+            world.run();
+            (0..count).for_each(|n| _ = world[c].send(link, number(n)));
+            world.run();
+            world[c].detach(link, true);
+            world.resident_entries()
+        };
+        assert_eq!(fill("early", 30), 30);
+        let before = (0..900).fold(0, |_, queue| fill(&format!("q{queue}"), 1));
+        assert!(fill("late", 30) <= before + 4);
+        assert_eq!(take(world, "late"), Vec::from_iter(0..30));
+    });
+}
+
+#[test]
 fn entries_that_the_store_has_lost_are_reported_and_block_nothing() {
     deep(|world| {
         world.fill("q", 0..100);

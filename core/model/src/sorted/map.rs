@@ -104,7 +104,7 @@ impl<K, V> SortedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.reserve_exact(1);
             // Many maps never get a second entry, and a `Vec` would begin with four.
-            self.chunks.insert(0, Vec::with_capacity((64 / size_of::<(K, V)>() + 1).next_power_of_two().min(4)));
+            self.chunks.insert(0, Vec::with_capacity((16 / size_of::<(K, V)>() + 1).min(2)));
         } else if self.chunks[chunk].len() == Self::CHUNK {
             // Ascending keys leave chunks nearly full. Some entries move, so that one removal does not undo the split.
             let kept = if index == Self::CHUNK { Self::CHUNK / 8 * 7 } else { Self::CHUNK / 2 };
