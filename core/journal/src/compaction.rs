@@ -154,7 +154,7 @@ impl Pass {
         let Some(Pinned::Page { queue, key, from }) = self.pending.pop_front() else { unreachable!("a page was read") };
         let Some(page) = index.page(queue, key).filter(|page| self.step.has_read(page)) else { return Vec::new() };
         let Ok(entries) = page.read_stored(bytes) else {
-            self.stuck.extend(page.usage.iter().map(|used| used.segment));
+            self.stuck.extend(page.usage().map(|used| used.segment));
             return vec![page.extent.place.segment];
         };
         let wanted = |sequence, segment| sequence >= from && self.victims.contains(&segment);

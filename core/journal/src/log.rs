@@ -22,7 +22,7 @@ use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume};
 use crate::large::{self, LargeFiles};
-use crate::page::{Extent, Page};
+use crate::page::{Extent, Outline};
 use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
@@ -93,7 +93,7 @@ pub(crate) struct Beginning {
     pub(crate) index: Index,
     pub(crate) recovered: Vec<Vec<Recovered>>,
     /// `None` if `recovered` lists every entry.
-    pub(crate) pages: Option<Vec<(QueueId, Page)>>,
+    pub(crate) pages: Option<Vec<Outline>>,
 }
 
 /// The running journal, as a state machine that performs no I/O and reads no clock.

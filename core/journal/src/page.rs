@@ -111,7 +111,8 @@ pub(crate) struct Page {
     pub(crate) extent: Extent,
     /// The live entries, always exact.
     pub(crate) members: Members,
-    pub(crate) usage: Box<[Usage]>,
+    /// Encoded, because a short page may have each of its bodies in another segment.
+    usage: Box<[u8]>,
     /// All of a page's entries are volatile, or none.
     pub(crate) volatile: bool,
     /// Entries were removed or returned since `usage`, `levels` and `summaries` were computed.
@@ -141,7 +142,7 @@ impl Page {
         Page {
             extent,
             members: Members::new(entries.iter().map(|entry| entry.sequence)),
-            usage: usage.into(),
+            usage: item::encode_usage(&usage),
             volatile: entries[0].volatile(),
             stale: false,
             levels,
@@ -157,7 +158,7 @@ impl Page {
     /// Everything that the page keeps alive: the bodies and its own bytes.
     pub(crate) fn pins(&self) -> impl Iterator<Item = Usage> {
         let own = Usage { segment: self.extent.place.segment, bodies: 1, bytes: self.extent.length.into() };
-        self.usage.iter().copied().chain([own])
+        self.usage().chain([own])
     }
 
     /// Verifies the page's bytes and returns its live entries.
@@ -232,12 +233,9 @@ impl Page {
         Ok(((!kept.is_empty()).then(|| Page { changes, ..Page::new(self.extent, &kept) }), extracted))
     }
 
-    /// Returns the page as recovery reports it to the queue. The page must not be stale.
-    pub(crate) fn recovered(&self, queue: QueueId) -> RecoveredPage {
-        let mut page = RecoveredPage::new(queue);
-        page.sequences = self.members.ranges().map(|(first, last)| first..last + 1).collect();
-        page.levels = item::decode_summaries(&self.summaries).expect("summaries are verified when they are loaded");
-        page
+    /// Returns what recovery reports to the queue. The page must not be stale.
+    pub(crate) fn outline(&self, queue: QueueId) -> Outline {
+        Outline { queue, members: self.members.clone(), summaries: Arc::clone(&self.summaries) }
     }
 
     /// Describes the loss of this page for an operator.
@@ -249,6 +247,23 @@ impl Page {
             self.members.first(),
             self.members.last()
         )
+    }
+}
+
+/// A [`RecoveredPage`] that usually has no heap memory of its own, while it waits for its shard.
+#[derive(Debug)]
+pub(crate) struct Outline {
+    pub(crate) queue: QueueId,
+    members: Members,
+    summaries: Arc<[u8]>,
+}
+
+impl Outline {
+    pub(crate) fn recovered(&self) -> RecoveredPage {
+        let mut page = RecoveredPage::new(self.queue);
+        page.sequences = self.members.ranges().map(|(first, last)| first..last + 1).collect();
+        page.levels = item::decode_summaries(&self.summaries).expect("summaries are verified when they are loaded");
+        page
     }
 }
 

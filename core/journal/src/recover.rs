@@ -266,7 +266,7 @@ pub fn recover_after(
     index.set_slice(options.slice_operations);
     index.pager.rules = safeguards.paging.unwrap_or(Paging::for_segments(options.segment_bytes));
     fold.summarize = safeguards.paged;
-    let pages = safeguards.paged.then(|| fold.pages().map(|(queue, page)| (queue, page.clone())).collect());
+    let pages = safeguards.paged.then(|| fold.pages().map(|(queue, page)| page.outline(queue)).collect());
     let (queues, suspects) = (fold.names().len() as u64, fold.suspects());
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
     let corrected = corrected.iter().map(|(id, at)| (FileName::Segment(*id).to_string(), *at)).collect();

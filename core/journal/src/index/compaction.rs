@@ -156,7 +156,7 @@ impl Index {
             if page.pins().any(|used| slice.segments.contains(&used.segment)) {
                 slice.found.push(Pinned::Page { queue, key, from: 0 });
             }
-            slice.looks = slice.looks.saturating_sub(ITEM_COST + page.usage.len());
+            slice.looks = slice.looks.saturating_sub(ITEM_COST + page.usage().count());
             if slice.looks == 0 {
                 return Cursor::Pages { queue, after: Some(key) };
             }

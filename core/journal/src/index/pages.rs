@@ -244,7 +244,7 @@ impl Index {
             let extent = Extent { place: Place::default(), length: bytes.len() as u32, crc: crc(0, &bytes) };
             let page = Page::new(extent, &entries);
             queue.evict(&page);
-            page.usage.iter().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+            page.usage().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
             self.pager.resident -= entries.len();
             self.pager.replay_cost += entries.len();
             (free_bytes, budget) = (rest, budget.saturating_sub(entries.len()));

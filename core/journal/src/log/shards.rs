@@ -1,7 +1,7 @@
 //! What the log has for each shard: tickets, events and recovered state.
 
-use crate::page::Page;
-use packhorse_model::{QueueId, ShardId};
+use crate::page::Outline;
+use packhorse_model::ShardId;
 use packhorse_store::{Event, Recovered, Ticket};
 use std::collections::VecDeque;
 
@@ -13,8 +13,7 @@ struct Shard {
     reported: Ticket,
     events: Vec<Event>,
     recovered: VecDeque<Recovered>,
-    /// Recovered pages, which take less memory in this form.
-    pages: VecDeque<(QueueId, Page)>,
+    pages: VecDeque<Outline>,
     is_woken: bool,
 }
 
@@ -35,12 +34,12 @@ pub(super) struct Shards {
 
 impl Shards {
     /// `pages` is `None` if `recovered` lists every entry.
-    pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<(QueueId, Page)>>) -> Shards {
+    pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<Outline>>) -> Shards {
         let mut shards: Vec<Shard> =
             recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
         let (is_paged, count) = (pages.is_some(), shards.len() as u16);
-        for (queue, page) in pages.into_iter().flatten() {
-            shards[usize::from(queue.owner(count).0)].pages.push_back((queue, page));
+        for page in pages.into_iter().flatten() {
+            shards[usize::from(page.queue.owner(count).0)].pages.push_back(page);
         }
         Shards { shards, wakes: Vec::new(), is_paged }
     }
@@ -99,14 +98,17 @@ impl Shards {
         let next = || {
             let queue =
                 recovered.pop_front_if(|next| matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_)));
-            let page = || pages.pop_front().map(|(queue, page)| Recovered::Page(Box::new(page.recovered(queue))));
+            let page = || pages.pop_front().map(|page| Recovered::Page(Box::new(page.recovered())));
             queue.or_else(page).or_else(|| recovered.pop_front())
         };
         out.extend(std::iter::from_fn(next).take(limit));
-        let is_done = recovered.is_empty() && pages.is_empty();
-        if is_done {
-            (*recovered, *pages) = Default::default();
+        // The queues grow while these lists shrink.
+        if recovered.len() <= recovered.capacity() / 4 {
+            recovered.shrink_to_fit();
         }
-        !is_done
+        if pages.len() <= pages.capacity() / 4 {
+            pages.shrink_to_fit();
+        }
+        !(recovered.is_empty() && pages.is_empty())
     }
 }

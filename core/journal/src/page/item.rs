@@ -10,17 +10,32 @@ fn put_varints(out: &mut Vec<u8>, values: &[u64]) {
     values.iter().for_each(|value| put_varint(out, *value));
 }
 
+pub(super) fn encode_usage(usage: &[Usage]) -> Box<[u8]> {
+    let mut out = Vec::new();
+    usage.iter().for_each(|used| put_varints(&mut out, &[used.segment.into(), used.bodies.into(), used.bytes]));
+    // A copy, because the allocator may ignore a request to shrink by half.
+    out[..].into()
+}
+
+fn read_usage(r: &mut Reader<'_>) -> Result<Usage, Malformed> {
+    Ok(Usage { segment: r.varint32()?, bodies: r.varint32()?, bytes: r.varint()? })
+}
+
 impl Page {
+    /// What the page's bodies keep alive in each segment.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        let mut r = Reader::new(&self.usage);
+        std::iter::from_fn(move || (!r.is_empty()).then(|| read_usage(&mut r).expect("this process has encoded it")))
+    }
+
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let Extent { place, length, crc } = self.extent;
         put_u32s(out, &[place.segment, place.offset, length, crc]);
         out.push(self.stale.into());
         self.members.put(out);
         put_bytes(out, &self.summaries);
-        put_varint(out, self.usage.len() as u64);
-        for used in &self.usage {
-            put_varints(out, &[used.segment.into(), used.bodies.into(), used.bytes]);
-        }
+        put_varint(out, self.usage().count() as u64);
+        out.extend_from_slice(&self.usage);
         self.changes.as_deref().unwrap_or(&Changes::default()).put(out);
     }
 
@@ -28,9 +43,7 @@ impl Page {
         let extent = Extent { place: Place { segment: r.u32()?, offset: r.u32()? }, length: r.u32()?, crc: r.u32()? };
         let (stale, members, summaries) = (r.u8()? != 0, Members::decode(r)?, r.bytes()?);
         let levels = decode_summaries(summaries)?.iter().fold(0, |levels, summary| levels | 1 << summary.level);
-        let usage = (0..r.varint()?)
-            .map(|_| Ok(Usage { segment: r.varint32()?, bodies: r.varint32()?, bytes: r.varint()? }))
-            .collect::<Result<_, Malformed>>()?;
+        let usage = encode_usage(&(0..r.varint()?).map(|_| read_usage(r)).collect::<Result<Vec<_>, _>>()?);
         let changes = Changes::decode(r)?;
         let changes = (!changes.marks.is_empty() || !changes.returns.is_empty()).then(|| Box::new(changes));
         Ok(Page { extent, members, usage, volatile: false, stale, levels, summaries: summaries.into(), changes })

@@ -10,7 +10,7 @@ pub(crate) struct Members {
     first: Sequence,
     len: usize,
     /// A sparse bitmap: `sequence / 64` and the bits of that word, ascending and never 0. Empty for a single range.
-    words: Vec<(u64, u64)>,
+    words: Box<[(u64, u64)]>,
 }
 
 /// The bits of a word that lie in an inclusive range, which must overlap the word.
@@ -36,11 +36,10 @@ impl Members {
         words.retain(|(_, bits)| *bits != 0);
         let Some(&(word, bits)) = words.first() else { return Members::default() };
         let len = words.iter().map(|(_, bits)| bits.count_ones() as usize).sum();
-        let mut members = Members { first: word * 64 + u64::from(bits.trailing_zeros()), len, words };
+        let mut members = Members { first: word * 64 + u64::from(bits.trailing_zeros()), len, words: words.into() };
         if members.last() - members.first == len as u64 - 1 {
-            members.words.clear();
+            members.words = Box::default();
         }
-        members.words.shrink_to_fit();
         members
     }
 
@@ -100,7 +99,7 @@ impl Members {
             }
             self.words = (self.first / 64..=end / 64).map(|word| (word, mask(word, self.first, end))).collect();
         }
-        let mut words = std::mem::take(&mut self.words);
+        let mut words = std::mem::take(&mut self.words).into_vec();
         for (word, bits) in words.iter_mut().filter(|(word, _)| (first / 64..=last / 64).contains(word)) {
             *bits &= !mask(*word, first, last);
         }
@@ -153,7 +152,7 @@ impl Members {
             next = word + 1;
         }
         let members = if words.is_empty() {
-            Members { first: r.varint()?, len: r.varint32()? as usize, words }
+            Members { first: r.varint()?, len: r.varint32()? as usize, words: Box::default() }
         } else {
             Members::from_words(words)
         };

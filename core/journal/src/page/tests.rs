@@ -54,7 +54,7 @@ fn pages_are_read_back_and_damaged_ones_are_refused_without_a_panic() {
             }
             assert!(page.read(&bytes).is_err());
             drop(decode(&bytes, |_| true));
-            drop(Page::decode(&mut Reader::new(&item)).map(|page| page.recovered(QueueId(1))));
+            drop(Page::decode(&mut Reader::new(&item)).map(|page| page.outline(QueueId(1)).recovered()));
         }
     }
 }
