@@ -151,6 +151,7 @@ impl Executor<'_> {
         let is_long = matches!(
             command,
             Command::QueuePurge { .. }
+                | Command::Publish { .. }
                 | Command::QueueMove { .. }
                 | Command::Messages { command: MessageCommand::Remove { .. } | MessageCommand::Insert(_), .. }
                 | Command::QueueChange { .. }
@@ -200,6 +201,9 @@ impl Executor<'_> {
             }
             Command::TxLocals { limit } => Ok(Some(Reply::Transactions(self.list_locals(limit)))),
             Command::Messages { queue, command } => self.on_message_command(id, &user, queue, command),
+            Command::Publish { to, message } => {
+                self.continue_on(REGISTRY, crate::mail::AgentMail::Publish(id, user, to, message).into())
+            }
             Command::QueuesPaused(queues) => Ok(Some(self.list_paused(queues))),
             Command::DeadLetterQueues => Ok(Some(self.list_dead_letter_queues(&user))),
             Command::TxFind(txn) => Ok(Some(Reply::Transactions(self.find_transaction(txn)))),
@@ -224,7 +228,7 @@ impl Executor<'_> {
             Command::TxLocals { .. } | Command::TxFind(_) => here,
             Command::TxList { .. } | Command::TxShow { .. } | Command::TxDecide { .. } => REGISTRY,
             Command::QueuePut { .. } | Command::Settings(SettingsCommand::Declare { .. }) => REGISTRY,
-            Command::Topics(_) => REGISTRY,
+            Command::Topics(_) | Command::Publish { .. } => REGISTRY,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
             // Any shard can have the queue created.
             Command::Messages { queue, command: MessageCommand::Insert(_) } if self.find(queue).is_err() => here,

@@ -62,6 +62,13 @@ pub enum Command {
     Survey(SurveyQuery),
     /// Takes the recorded spans (per shard). Answered by [`Reply::Spans`].
     TakeSpans,
+    /// Sends a message of up to 1 MiB as a producer would. Answered by [`MessageReply::Done`] in place of the confirm.
+    Publish {
+        /// The address of a queue, a topic or an exchange.
+        to: String,
+        /// Its deliveries and its history are ignored.
+        message: Box<packhorse_content::NewMessage>,
+    },
     /// This shard's queues in the order of names (per shard). Answered by [`Reply::Queues`].
     QueueList {
         /// Only names after this one.

@@ -19,7 +19,7 @@ pub use json::{message_json, print, value_json};
 pub use readable::message_date;
 pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 
-use crate::api::{Answer, Shared, StatusAnswer};
+use crate::api::{Answer, Shared, StatusAnswer, refusal};
 use crate::clients::Links;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
@@ -32,7 +32,7 @@ use filter::Conditions;
 #[cfg(test)]
 use packhorse_api::messages::MessageFields;
 use packhorse_api::messages::{Enqueued, MessagePage};
-use packhorse_broker::MessageCommand;
+use packhorse_broker::{Command, MessageCommand, Reply};
 use packhorse_model::Sequence;
 use std::time::{Duration, Instant};
 
@@ -118,6 +118,30 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     queue.app.node.access().check_user_id(&queue.user, message.user_id())?;
     let (messages, stopped) = queue.change(MessageCommand::Insert(vec![message])).await?;
     stopped.map_or(Ok((StatusCode::CREATED, Json(Enqueued { name: queue.name, messages }))), Err)
+}
+
+/// Publish a message to a queue, a topic or an exchange
+///
+/// Acts as a producer, so forwarding rules, duplicate detection and flow control apply. The message may have 1 MiB.
+/// After a timeout, as at a full queue, the message may still be stored.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/addresses/{name}/messages",
+    params(("name" = String, Path, description = "Such as `orders`, `topic://prices` or `/exchanges/events/KEY`, percent-encoded")),
+    request_body = MessageFields,
+    responses((status = 201, body = Enqueued, description = "The message is confirmed; `name` is the address"))
+))]
+pub(crate) async fn publish(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
+    let name = request.name()?;
+    request.query.allow(&[])?;
+    let message = json::parse(upload::object(&app, body).await?).map_err(invalid_message)?;
+    if message.deliveries > 0 || message.dead_letter.is_some() {
+        return Err(invalid_message("a published message cannot have delivery_count or dead_letter".into()));
+    }
+    let command = Box::new(Command::Publish { to: name.clone(), message: message.into() });
+    match app.ask(Command::As { user: request.caller.principal().clone(), command }).await? {
+        Reply::Messages(_) => Ok((StatusCode::CREATED, Json(Enqueued { name, messages: 1 }))),
+        other => Err(refusal(other)),
+    }
 }
 
 fn invalid_message(detail: String) -> Problem {

@@ -49,6 +49,7 @@ routes! {
         POST "/backup" Admin => backup::backup;
         GET "/addresses" Viewer => settings::list_rules;
         GET "/addresses/{name}" Login => settings::get_address;
+        POST "/addresses/{name}/messages" Permission => messages::publish;
         GET "/queues" Login => queues::list_queues;
         GET "/queues/{name}" Login => queues::get_queue;
         PUT "/queues/{name}" Permission => queues::put_queue;

@@ -14,7 +14,8 @@ const OBJECT_BYTES: usize = 4 << 20;
 pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// The routes whose handlers read an upload. They check the user's rights again once they have it.
-pub(crate) const ROUTES: [&str; 4] = [
+pub(crate) const ROUTES: [&str; 5] = [
+    "/api/v1/addresses/{name}/messages",
     "/api/v1/queues/{name}/messages",
     "/api/v1/queues/{name}/messages/import",
     "/api/v1/queues/{name}/messages/{sequence}/retry",

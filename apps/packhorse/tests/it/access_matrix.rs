@@ -20,7 +20,7 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         ("GET", "topics" | "subscriptions") => &["admin", "viewer", "permitted", "owner"],
         ("DELETE", "subscriptions") => &["admin", "permitted", "owner"],
         (_, "topics" | "subscriptions") => &["admin", "permitted"],
-        (_, "queues") => &["admin", "permitted"],
+        ("POST", "addresses") | (_, "queues") => &["admin", "permitted"],
         ("GET", "users" | "permissions") if path.contains("{user}") => &["admin", "owner"],
         (_, "users") if path.contains("{user}/") => &["admin", "owner"],
         (_, "users" | "permissions") => &["admin"],

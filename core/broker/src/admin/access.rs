@@ -15,6 +15,9 @@ impl Executor<'_> {
         {
             return Err(closure.refusal());
         }
+        if let (Some(closure), Command::Publish { .. }) = (self.cx.closure, command) {
+            return Err(closure.refusal());
+        }
         let access = &self.cx.access;
         if access.role(user) == Some(Role::Admin) {
             return Ok(());
@@ -23,8 +26,8 @@ impl Executor<'_> {
         let need = |right, address: &str| self.need(user, right, address);
         let need_target = |address: &str| self.need_target(user, address);
         let checked = match command {
-            // These check their rights once they have found the topic.
-            Command::Topics(_) => Ok(()),
+            // These check their rights once they have found the destination.
+            Command::Topics(_) | Command::Publish { .. } => Ok(()),
             Command::QueueList { .. } | Command::DeadLetterQueues => Ok(()),
             Command::Messages { queue, command } => self.authorize_messages(user, queue, command),
             Command::QueueGet { name } if self.is_visible(user, resolve(name)?.as_str()) => Ok(()),

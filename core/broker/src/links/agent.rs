@@ -1,6 +1,6 @@
 //! The broker's own client. On the registry it runs repeating schedules, answers the requests of ActiveMQ Classic's
-//! clients, distributes advisories, and serves the declarations and dead-letter exchanges of AMQP 0-9-1.
-//! On other shards it only reports to the registry.
+//! clients, distributes advisories, publishes for operators, and serves the declarations and dead-letter exchanges of
+//! AMQP 0-9-1. On other shards it only reports to the registry.
 
 mod advisories;
 mod declarations;
@@ -9,6 +9,7 @@ mod job;
 mod job_search;
 mod leases;
 mod node_feeds;
+mod publications;
 mod requests;
 mod rerouting;
 mod scheduler;
@@ -47,6 +48,7 @@ pub(crate) struct Agent {
     advisories: Advisories,
     declarations: declarations::Declarations,
     rerouter: rerouting::Rerouter,
+    publications: publications::Publications,
 }
 
 impl Agent {
@@ -61,6 +63,7 @@ impl Agent {
             AgentMail::Manage(id, user, name, action) => {
                 self.declarations.on_action(broker, Requester::Command(id), user, name, action)
             }
+            AgentMail::Publish(id, user, to, message) => self.publications.begin(broker, id, user, &to, &message),
             AgentMail::HostDeleted(prefix) => self.declarations.connections.expel(broker, &prefix),
             AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
@@ -94,6 +97,7 @@ impl Agent {
 
     pub(crate) fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
         match answer {
+            _ if link.link == publications::LINK => self.publications.on_answer(broker, link, answer),
             _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
             _ if link == REROUTING_LINK => self.rerouter.on_answer(broker, answer),
             _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
@@ -122,7 +126,7 @@ impl Agent {
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [
-            ("service requests", self.requests.len() + self.declarations.len()),
+            ("service requests", self.requests.len() + self.declarations.len() + self.publications.len()),
             ("advisory watchers", self.advisories.len()),
         ]
     }

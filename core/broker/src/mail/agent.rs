@@ -23,6 +23,8 @@ pub(crate) enum AgentMail {
     Declare(LinkRef, Principal, Declaration),
     /// An operator's command with this id.
     Manage(u64, Principal, QueueName, super::QueueAction),
+    /// An operator's command with this id, and the address of its message.
+    Publish(u64, Principal, String, Box<packhorse_content::NewMessage>),
     /// With the prefix of the virtual host.
     HostDeleted(String),
     /// The catalog has a new [`super::DeclaredQueue`] of this name, or has lost it.

@@ -142,7 +142,7 @@ impl Producer {
         let copies = routes.len();
         if copies == 0 {
             // The agent keeps a dead letter that has no route.
-            if self.link.connection != crate::mail::AGENT {
+            if self.link.connection != crate::mail::AGENT || self.user != Principal::System {
                 broker.cx.record_unrouted(qualify(prefix, to.exchange, full_name), "no queue matches at the exchange");
             }
             // A node that cannot be asked may know a queue or a binding for it.
