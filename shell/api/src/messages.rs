@@ -64,6 +64,15 @@ pub struct MessagePage {
     pub next: Option<String>,
 }
 
+/// How many messages match a filter.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct MessageCount {
+    pub messages: u64,
+    /// Whether the count ended before the queue did.
+    pub partial: bool,
+}
+
 /// The result of sending or retrying one message.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -246,5 +255,5 @@ pub struct Finding {
     pub explanation: String,
 }
 
-responses!(Message, MessagePage, Enqueued, DeadLetterQueues, DeadLetterGroups, Explanation);
+responses!(Message, MessageCount, MessagePage, Enqueued, DeadLetterQueues, DeadLetterGroups, Explanation);
 pages!(MessagePage.messages: Message, DeadLetterGroups.groups: DeadLetterGroup);

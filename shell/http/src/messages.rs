@@ -31,7 +31,7 @@ use axum::http::StatusCode;
 use filter::Conditions;
 #[cfg(test)]
 use packhorse_api::messages::MessageFields;
-use packhorse_api::messages::{Enqueued, MessagePage};
+use packhorse_api::messages::{Enqueued, MessageCount, MessagePage};
 use packhorse_broker::{Command, MessageCommand, Reply};
 use packhorse_model::Sequence;
 use std::time::{Duration, Instant};
@@ -97,6 +97,27 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
         messages.extend(found.into_iter().map(|message| shapes::listed(message, &links)));
         if next.is_none() || messages.len() == limit || bytes >= PAGE_BYTES || started.elapsed() >= PAGE_TIME {
             return Ok(Json(MessagePage { messages, next: next.map(|next| (next - 1).to_string()) }));
+        }
+    }
+}
+
+/// Count the messages that match a filter
+///
+/// Stops after two seconds.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/queues/{name}/count",
+    params(QueuePath, Conditions),
+    responses((status = 200, body = MessageCount, description = "The number of matches"))
+))]
+pub(crate) async fn count_matches(app: Shared, request: ApiRequest) -> Answer<MessageCount> {
+    let (queue, started, mut messages) = (open(app, &request)?, Instant::now(), 0);
+    let (mut scan, filter) = Conditions::from_query(&request.query, &[])?.parse()?;
+    let _permit = queue.admit(&scan).await;
+    loop {
+        let slice = queue.advance(&mut scan).await?;
+        messages += slice.messages.iter().filter(|message| filter.matches(message)).count() as u64;
+        if slice.next.is_none() || started.elapsed() >= PAGE_TIME {
+            return Ok(Json(MessageCount { messages, partial: slice.next.is_some() }));
         }
     }
 }

@@ -65,6 +65,7 @@ routes! {
         GET "/subscriptions/{name}" Login => topics::get_subscription;
         DELETE "/subscriptions/{name}" Permission => topics::delete_subscription;
         GET "/queues/{name}/explain" Login => explain::explain_queue;
+        GET "/queues/{name}/count" Login => messages::count_matches;
         GET "/queues/{name}/dead-letters" Login => dead_letters::count;
         POST "/queues/{name}/pause" Permission => pause::pause;
         POST "/queues/{name}/resume" Permission => pause::resume;
@@ -77,6 +78,7 @@ routes! {
         POST "/queues/{name}/messages/import" Permission => transfer::import;
         GET "/queues/{name}/messages/{sequence}" Login => single::get_message;
         DELETE "/queues/{name}/messages/{sequence}" Permission => single::delete_message;
+        GET "/queues/{name}/messages/{sequence}/body" Login => single::get_body;
         GET "/queues/{name}/messages/{sequence}/explain" Login => explain::explain_message;
         POST "/queues/{name}/messages/{sequence}/retry" Permission => single::retry_message;
         GET "/dead-letters" Login => dead_letters::list_queues;

@@ -2,21 +2,24 @@
 
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
-use super::{PREFIX_BYTES, QueueHandle, invalid_message, json};
+use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::upload;
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
 #[cfg(test)]
 use packhorse_api::messages::MessageFields;
 use packhorse_api::messages::{Enqueued, Message};
 use packhorse_api::queues::Removed;
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
+use tokio::sync::OwnedSemaphorePermit;
 
 #[cfg(test)]
 #[derive(utoipa::IntoParams)]
@@ -98,6 +101,45 @@ pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
     Ok(Json(super::shapes::whole(&message, &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?)))
+}
+
+/// Download the body of a message
+///
+/// Text and binary data come as they are, and other values as JSON. The message must be on this node, and may have 64 MiB.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/queues/{name}/messages/{sequence}/body",
+    params(MessagePath),
+    responses((status = 200, body = String, content_type = "application/octet-stream", description = "The body"))
+))]
+pub(crate) async fn get_body(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
+    let mut subject = Subject::new(app, &request)?;
+    let (_, MessageReport { sequence, bytes, .. }) = subject.require(0).await?;
+    if bytes > MAX_MESSAGE_BYTES {
+        let detail = format!("the message has {bytes} bytes; the limit for a download is {MAX_MESSAGE_BYTES}");
+        return Err(Problem::bad("message-too-large", detail));
+    }
+    subject.sequence = Some(sequence);
+    let permit = subject.queue.app.node.deep_scans.clone().acquire_owned().await;
+    let (_, message) = subject.require(MAX_MESSAGE_BYTES).await?;
+    let stored = message.stored();
+    let readable = stored.as_amqp10();
+    if !readable.is_complete() {
+        return Err(Problem::conflict("message-unreadable", format!("message {} cannot be read whole", subject.id)));
+    }
+    // The permit lasts as long as the copy, however slowly that is read.
+    let body = Bytes::from_owner(Download { body: json::body(&readable), _permit: permit.ok() });
+    Ok(([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], body).into_response())
+}
+
+struct Download {
+    body: Vec<u8>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Download {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
 }
 
 /// Delete a message

@@ -208,7 +208,7 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
     for (field, value) in object.as_object().into_iter().flatten() {
         let before = sums.get(field).unwrap_or_default();
         let sum = match (field.as_str(), value.as_u64(), before.as_u64().unwrap_or(0)) {
-            ("paused" | "full", ..) => (*value == true || *before == true).into(),
+            ("paused" | "full" | "partial", ..) => (*value == true || *before == true).into(),
             ("shard" | "shards" | "uptime_ms", ..) | (_, None, _) => continue,
             ("queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms", Some(part), most) => {
                 most.max(part).into()

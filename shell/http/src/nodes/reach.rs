@@ -46,6 +46,7 @@ impl Reach {
             ("GET", "topics") => Reach::Merged(list("topics", "name"), TOPIC),
             ("GET", "subscriptions") => Reach::Merged(list("subscriptions", "queue"), SUBSCRIPTION),
             ("GET", "queues/{name}") => Reach::Sum(QUEUE),
+            ("GET", "queues/{name}/count") => Reach::Sum(&["messages", "partial"]),
             ("GET", "topics/{name}") => Reach::Sum(TOPIC),
             ("GET", "subscriptions/{name}") => Reach::Sum(SUBSCRIPTION),
             ("GET", "queues/{name}/explain") => Reach::Explanation,
