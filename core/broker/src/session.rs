@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     /// The name under which operators and transactions know the client. The front end sets it.
     pub(crate) client_id: Arc<str>,
     /// What the client says about itself, such as its product and platform.
-    pub(crate) properties: Box<[(String, String)]>,
+    pub(crate) properties: inspect::ClientProperties,
     /// What the names in its virtual host begin with.
     pub(crate) host_prefix: Box<str>,
     pub(crate) is_authenticated: bool,
@@ -196,7 +196,7 @@ impl Session {
         };
         Session {
             peer: Peer {
-                properties: Box::default(),
+                properties: Default::default(),
                 origin,
                 address,
                 user: Principal::Guest(None),

@@ -38,13 +38,21 @@ pub struct Connection {
     pub protocol: String,
     /// The virtual host.
     pub vhost: Option<String>,
-    /// The first 16 text properties of an AMQP 0-9-1 client, such as `product`.
+    /// The first 16 text properties of the client, such as `product`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub properties: BTreeMap<String, String>,
     /// Whether it was accepted over TLS.
     pub encrypted: bool,
     pub age_ms: u64,
     pub sessions: u64,
+    /// Messages that it has published.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub published_total: u64,
+    /// Messages that were delivered to it, including redeliveries.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub delivered_total: u64,
     pub links: u64,
     #[serde(flatten)]
     pub blocked: BlockedState,

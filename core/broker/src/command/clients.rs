@@ -104,7 +104,7 @@ pub struct ConnectionReport {
     pub container: String,
     /// Only AMQP 0-9-1 has another one than `/`.
     pub virtual_host: String,
-    /// The text properties of an AMQP 0-9-1 client.
+    /// What the client says about itself, such as its product.
     pub properties: Vec<(String, String)>,
     /// The protocol's name.
     pub protocol: &'static str,
@@ -114,6 +114,10 @@ pub struct ConnectionReport {
     pub age_ms: u64,
     /// The number of sessions.
     pub sessions: u64,
+    /// Messages that it has published.
+    pub published_total: u64,
+    /// Messages that were delivered to it.
+    pub delivered_total: u64,
 }
 
 /// One link.

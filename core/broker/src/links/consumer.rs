@@ -254,6 +254,7 @@ impl Consumer {
         deliver: &Deliver,
     ) -> (Option<DeliveryId>, Option<(TxnId, TxnHandle)>) {
         let key = deliver.key;
+        txns.delivered += 1;
         let delivery = (!self.spec.subscription.pre_settled).then(|| self.unsettled.insert(key));
         let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else { return (delivery, None) };
         (delivery, self.acquire_in(txns, handle, id, key).map(|txn| (txn, handle)))

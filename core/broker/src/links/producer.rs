@@ -231,6 +231,7 @@ impl Broker<'_> {
 
     #[inline]
     pub(crate) fn publish(&mut self, from: &mut Producer, txns: &mut TxnWork, message: Publish<'_>) -> Published {
+        txns.published += 1;
         from.credit.observe(message.payload.length());
         let to = match &mut from.relay {
             None => Addressee::One(Recipient::Found(from.route)),

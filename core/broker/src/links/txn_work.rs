@@ -76,6 +76,9 @@ pub(crate) struct TxnWork {
     pub(super) forwarded_bytes: u32,
     /// The connection has published without credit to a queue with limits, which may withhold its answers.
     pub(super) may_be_blocked: bool,
+    /// The messages that the connection has published, and those that were delivered to it.
+    pub(crate) published: u64,
+    pub(crate) delivered: u64,
     keys: Vec<DeliveryKey>,
 }
 

@@ -5,6 +5,19 @@ use crate::command::{ClientFilter, ClientId, ClientReport, ConnectionReport, Lin
 use crate::links::{Broker, Producer};
 use packhorse_model::sort_by_key;
 
+const KEPT_PROPERTIES: usize = 16;
+
+/// The first of a client's properties, shortened. Viewers see them.
+#[derive(Default)]
+pub(crate) struct ClientProperties(Box<[(String, String)]>);
+
+impl<'a, V: AsRef<str>> FromIterator<(&'a str, V)> for ClientProperties {
+    fn from_iter<I: IntoIterator<Item = (&'a str, V)>>(all: I) -> ClientProperties {
+        let kept = all.into_iter().take(KEPT_PROPERTIES);
+        ClientProperties(kept.map(|(name, value)| (clip(name).into(), clip(value.as_ref()).into())).collect())
+    }
+}
+
 /// The connection itself, one of its sessions or one of its links.
 pub(crate) struct Part<'a> {
     /// Unique within the connection, whose own number is 0.
@@ -65,12 +78,14 @@ impl Session {
                     peer: peer.address.to_string(),
                     user: clip(peer.user.name()).into(),
                     container: clip(&peer.client_id).into(),
-                    properties: peer.properties.to_vec(),
+                    properties: peer.properties.0.to_vec(),
                     virtual_host: packhorse_model::host_of(&peer.host_prefix).into(),
                     protocol,
                     encrypted: self.login.channel.encrypted,
                     age_ms: broker.mono_ms().saturating_sub(self.began_ms),
                     sessions: sessions as u64,
+                    published_total: self.txns.published,
+                    delivered_total: self.txns.delivered,
                 };
                 ClientReport { id: id(number), connection, links: links as u64, link }
             })

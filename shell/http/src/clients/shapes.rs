@@ -9,7 +9,7 @@ fn client(ConnectionReport { peer, user, container, .. }: ConnectionReport) -> C
 }
 
 pub(super) fn connection((blocked, ClientReport { id, connection, links, .. }): Found) -> Connection {
-    let ConnectionReport { protocol, encrypted, age_ms, sessions, .. } = connection;
+    let ConnectionReport { protocol, encrypted, age_ms, sessions, published_total, delivered_total, .. } = connection;
     Connection {
         id: id.to_string(),
         properties: connection.properties.iter().cloned().collect(),
@@ -19,6 +19,8 @@ pub(super) fn connection((blocked, ClientReport { id, connection, links, .. }): 
         encrypted,
         age_ms,
         sessions,
+        published_total,
+        delivered_total,
         links,
         blocked,
     }

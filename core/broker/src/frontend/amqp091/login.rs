@@ -9,7 +9,6 @@ use crate::session::{Credentials, Intervals, LoginStep, clip};
 use packhorse_amqp091::{MIN_FRAME_BYTES, Method, Table, Value};
 use packhorse_sasl::Mechanism;
 
-const KEPT_PROPERTIES: usize = 16;
 const HEARTBEAT_SECONDS: u16 = 60;
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
@@ -88,10 +87,8 @@ impl Login {
                 (shared.wants_cancel, self.wants_blocked) = (can("consumer_cancel_notify"), can("connection.blocked"));
                 let name = ["connection_name", "product"].iter().find_map(|key| properties.get(key)?.as_text());
                 shared.session.peer.client_id = clip(name.unwrap_or("unnamed")).into();
-                let texts = properties
-                    .iter()
-                    .filter_map(|(name, value)| Some((clip(name).into(), clip(value.as_text()?).into())));
-                shared.session.peer.properties = texts.take(KEPT_PROPERTIES).collect();
+                let texts = properties.iter().filter_map(|(name, value)| Some((name, value.as_text()?)));
+                shared.session.peer.properties = texts.collect();
                 shared.write(
                     0,
                     Method::Tune {

@@ -18,6 +18,9 @@ pub(super) const CAPABILITIES: [&str; 4] = ["ANONYMOUS-RELAY", "DELAYED_DELIVERY
 impl Connection {
     pub(super) fn on_open(&mut self, broker: &mut Broker<'_>, open: &Open<'_>) {
         (self.session.peer.client_id, self.session.peer.is_authenticated) = (open.container_id.into(), true);
+        let properties = open.properties.unwrap_or_default();
+        let texts = properties.iter().filter_map(|(name, value)| name.as_text().zip(value.as_text()));
+        self.session.peer.properties = texts.filter(|(name, _)| !name.starts_with("packhorse:")).collect();
         let (exclusivity, is_tunnel) = (exclusivity(open), open.desired_capabilities.contains(tunnel::CAPABILITY));
         let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {
             client_session: open.properties.as_ref().and_then(client_session),

@@ -61,6 +61,7 @@ impl Login {
         if !shared.session.peer.is_authenticated {
             self.credentials = credentials;
             shared.session.peer.client_id = clip(&new.name).into();
+            shared.session.peer.properties = [("protocol-version", new.version.to_string())].into_iter().collect();
             let step = shared.session.log_in(broker, Credentials::Password { user, password });
             self.advance(broker, shared, step)
         } else if credentials == self.credentials {

@@ -42,6 +42,8 @@ impl Connection {
         self.client.inactivity_ms = timeout_ms;
         self.output.uses_jakarta =
             info.provider_version.is_some_and(|version| needs_jakarta(broker, &version.to_str()));
+        let texts = [("product", info.provider_name), ("version", info.provider_version)].into_iter();
+        self.session.peer.properties = texts.filter_map(|(name, text)| Some((name, text?.to_str()))).collect();
         let is_java = info.provider_name.is_some_and(|name| name == "ActiveMQ");
         self.output.strings = if is_java { Strings::Standard } else { Strings::Modified };
         self.output.send(BrokerInfo {

@@ -66,6 +66,9 @@ impl Connection {
         let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
+        // Any other header may be a credential.
+        let shown = ["accept-version", "heart-beat", "host", "user-agent"];
+        session.peer.properties = self.frame.headers().filter(|(name, _)| shown.contains(name)).collect();
         session.admit(broker, XaMode::Explicit)?;
         match chosen {
             Some(client_id) => session.claim_client_id(broker, client_id, Some(Exclusivity::RefuseNew)),
