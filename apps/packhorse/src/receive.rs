@@ -98,6 +98,9 @@ impl<'a> Receiver<'a> {
             None => options,
         };
         let consumer = session.consumer_with(Address::verbatim(&args.address), options).await?;
+        if consumer.status().has_created {
+            errln!("packhorse: {} did not exist and has been created", output::escape(&args.address));
+        }
         let sink = Sink::new();
         Ok(Receiver {
             args,

@@ -18,3 +18,6 @@ pub mod rollback;
 pub mod transaction;
 
 pub use limits::Limits;
+
+/// The capability by which a broker tells a receiver that its `attach` has created the queue or topic.
+pub const CREATED_CAPABILITY: &str = "packhorse:created";

@@ -112,6 +112,8 @@ pub(crate) struct Consumer {
     bridge_window: Option<u32>,
     /// A rollback is in progress, and the queue gets no credit.
     halted: bool,
+    /// Its queue or topic did not exist before.
+    pub(crate) has_created: bool,
 }
 
 impl Consumer {
@@ -131,6 +133,7 @@ impl Consumer {
             blocked: false,
             drained: false,
             halted: false,
+            has_created: false,
         }
     }
 

@@ -74,6 +74,8 @@ pub(super) struct Opening {
     spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
+    /// The destination was missing when the link asked for it.
+    has_created: bool,
 }
 
 fn is_service(address: &Address) -> bool {
@@ -163,7 +165,9 @@ impl Broker<'_> {
             }
         }
         let name = Arc::new(LinkName { name: link_name, container: client_id, role, user: user.clone() });
-        self.links.opening.insert(link, Opening { user: user.clone(), address, exchange, spec, name, peer });
+        self.links
+            .opening
+            .insert(link, Opening { user: user.clone(), address, exchange, spec, name, peer, has_created: false });
         // The claim visits every shard, so all know a new temporary destination before the peer learns its name.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
@@ -210,7 +214,7 @@ impl Broker<'_> {
                 None
             }
             OpenStep::Subscribed { queue, consumer } => {
-                let Some(Opening { spec: LinkSpec::Consumer(spec), name, address: Some(address), .. }) =
+                let Some(Opening { spec: LinkSpec::Consumer(spec), name, address: Some(address), has_created, .. }) =
                     self.links.opening.remove(&link)
                 else {
                     if !self.links.cursors.on_subscribed(self.cx, self.queues, link, consumer) {
@@ -219,7 +223,9 @@ impl Broker<'_> {
                     return None;
                 };
                 self.links.presence.open_link(self.cx, link, name, address, Some(&spec));
-                Some(Event::ConsumerOpened(Box::new(Consumer::new(link, queue, consumer, spec))))
+                let mut consumer = Box::new(Consumer::new(link, queue, consumer, spec));
+                consumer.has_created = has_created;
+                Some(Event::ConsumerOpened(consumer))
             }
         }
     }
@@ -251,6 +257,7 @@ impl Broker<'_> {
                 return Err(Error::temporary_missing(address.name()));
             }
             let (user, address) = (user.clone(), address.clone());
+            self.links.opening.entry(link).and_modify(|opening| opening.has_created = true);
             TemporaryService(self).require(&user, address, link, false);
             return Ok(());
         };

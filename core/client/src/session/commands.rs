@@ -29,6 +29,8 @@ pub struct ConsumerStatus {
     pub buffered_bytes: usize,
     /// Whether a further message has arrived in part.
     pub is_receiving: bool,
+    /// Whether the broker has created the queue or topic for this consumer. Only Packhorse reports that.
+    pub has_created: bool,
 }
 
 impl Machine {
@@ -293,7 +295,7 @@ impl Machine {
 
     /// Returns the state of a consumer's buffer, or zeros if it is closed.
     pub fn consumer_status(&mut self, key: LinkKey) -> ConsumerStatus {
-        let Ok((Consumer { link, inbox, credit, terminus, .. }, cx)) = self.consumer(key) else {
+        let Ok((Consumer { link, inbox, credit, terminus, has_created, .. }, cx)) = self.consumer(key) else {
             return ConsumerStatus::default();
         };
         let prefetching = link.attached().filter(|_| terminus.options.prefetch > 0);
@@ -302,6 +304,7 @@ impl Machine {
             buffered: inbox.len(),
             buffered_bytes: inbox.bytes(),
             is_receiving: inbox.is_assembling(),
+            has_created: *has_created,
         }
     }
 

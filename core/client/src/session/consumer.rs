@@ -44,6 +44,7 @@ pub(super) struct Consumer {
     flow: Flow,
     /// Whether the broker offers the rollback extension on this link.
     is_enrolled: bool,
+    pub(super) has_created: bool,
     last_seen: Option<u64>,
     /// The delivery-ids of discarded messages that have yet to be released.
     unwanted: Vec<u32>,
@@ -65,6 +66,7 @@ impl Consumer {
             sent_drains: Vec::new(),
             flow: Flow::Running,
             is_enrolled: false,
+            has_created: false,
             last_seen: None,
             unwanted: Vec::new(),
             next_serial: 0,
@@ -96,6 +98,7 @@ impl Consumer {
         }
         self.address = source.address.map(String::from);
         self.is_enrolled = reply.offered_capabilities.contains(rollback::CAPABILITY);
+        self.has_created |= reply.offered_capabilities.contains(packhorse_amqp10::CREATED_CAPABILITY);
         self.credit.set_outstanding(cx.engine(), id, 0);
         self.link.on_attached(cx, id);
     }

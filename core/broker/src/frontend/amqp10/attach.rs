@@ -195,6 +195,9 @@ impl Connection {
         properties: Option<Map<'_>>,
     ) {
         let rollback = matches!(opened, Kind::Consumer(Outbound { tags: Some(_), .. })).then_some(rollback::CAPABILITY);
+        // Only clients that know one extension are told of another.
+        let has_created = matches!(&opened, Kind::Consumer(outbound) if outbound.pump.consumer.has_created);
+        let created = rollback.and(has_created.then_some(packhorse_amqp10::CREATED_CAPABILITY));
         let max_message_size = if let Kind::Producer(_) = opened { broker.env().config.max_message_bytes } else { 0 };
         let link = self.links.get(token).expect("closing a link cancels its open");
         link.kind = opened;
@@ -203,7 +206,7 @@ impl Connection {
             plain.wake(token);
             return;
         }
-        let offered: Vec<_> = rollback.into_iter().chain(termini.capability).collect();
+        let offered: Vec<_> = rollback.into_iter().chain(created).chain(termini.capability).collect();
         let offered_capabilities = if offered.is_empty() { Symbols::default() } else { Symbols::from_slice(&offered) };
         let reply = LinkReply { max_message_size, properties, offered_capabilities, ..termini.reply(&self.limits) };
         if self.engine.accept_link(id, &reply).is_err() {
