@@ -99,6 +99,10 @@ pub(crate) enum Verb {
     /// reader has read it, so `packhorse receive q | head -1` removes one message. Otherwise it removes each message
     /// as soon as the message is written.
     Receive(Receive),
+    /// Send a request and print its reply
+    ///
+    /// The reply comes through a temporary queue. The request expires when the command stops waiting
+    Request(crate::request::Request),
     /// Forward queues to and from other brokers
     #[command(subcommand)]
     Bridge(crate::network::bridge::Verb),
@@ -378,6 +382,15 @@ pub(crate) struct Send {
     pub(crate) address: String,
     /// Message body, or - to read it from standard input
     pub(crate) text: Option<String>,
+    /// Read the body from this file
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["text", "size"])]
+    pub(crate) file: Option<std::path::PathBuf>,
+    /// Address for replies
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) reply_to: Option<String>,
+    /// Media type of the body, such as application/json
+    #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
+    pub(crate) content_type: Option<String>,
     /// Number of copies to send
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) count: u64,
@@ -459,7 +472,11 @@ pub(crate) fn parse_body_size(text: &str) -> Result<usize, String> {
     Ok(size as usize)
 }
 
-fn parse_ttl(text: &str) -> Result<u32, String> {
+pub(crate) fn parse_media_type(text: &str) -> Result<String, &'static str> {
+    if text.is_ascii() { Ok(text.into()) } else { Err("must be ASCII") }
+}
+
+pub(crate) fn parse_ttl(text: &str) -> Result<u32, String> {
     u32::try_from(parse_millis(text)?).map_err(|_| format!("must be at most {} ms (49 days)", u32::MAX))
 }
 

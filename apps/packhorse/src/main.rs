@@ -32,6 +32,7 @@ mod operation;
 mod planted;
 mod receive;
 mod reference;
+mod request;
 mod send;
 mod server;
 mod store;
@@ -172,6 +173,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Token(verb) => users::token::run(&verb),
         Verb::Send(args) => send::run(&args),
         Verb::Receive(args) => receive::run(&args),
+        Verb::Request(args) => request::run(&args),
         Verb::Bench(args) => bench::run(&args),
         Verb::Checker { files, json } => checker::run(&files, json),
         Verb::Completions { shell } => generate::completions(shell),

@@ -1,6 +1,6 @@
 //! `packhorse receive`: prints messages, and acknowledges each one only after it has been written.
 
-mod render;
+pub(crate) mod render;
 mod sink;
 
 use crate::cli::Receive;
@@ -9,7 +9,7 @@ use packhorse_client::{AckMode, Address, Confirm, Connection, Consumer, Delivery
 use render::Format;
 use sink::Sink;
 use std::collections::VecDeque;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -104,12 +104,7 @@ impl<'a> Receiver<'a> {
         let sink = Sink::new();
         Ok(Receiver {
             args,
-            format: match (args.json, args.raw) {
-                (true, _) => Format::Json,
-                (_, true) => Format::Raw,
-                _ if io::stdout().is_terminal() => Format::Terminal,
-                _ => Format::Line,
-            },
+            format: Format::choose(args.json, args.raw),
             paced: sink.is_pipe() && args.count.is_none() && !args.no_ack,
             sink,
             connection,

@@ -10,6 +10,7 @@ use packhorse_client_core::{Body, Draft};
 use stall::{Status, Watcher};
 use std::collections::VecDeque;
 use std::io::Read;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -132,29 +133,36 @@ impl Progress {
     }
 }
 
+/// Returns the content of a file, of standard input or of the argument itself.
+pub(crate) fn read_body(text: Option<&str>, file: Option<&Path>) -> Result<Vec<u8>, End> {
+    let mut input = Vec::new();
+    match (text, file) {
+        (_, Some(file)) => crate::input::read(file),
+        (Some("-"), _) => match std::io::stdin().read_to_end(&mut input) {
+            Ok(_) => Ok(input),
+            Err(error) => Err(End::Usage(format!("cannot read standard input: {error}"))),
+        },
+        (Some(text), _) => Ok(text.into()),
+        (None, None) => Err(End::Usage(
+            "a message body is required: a TEXT, - for standard input, --file PATH or --size BYTES".into(),
+        )),
+    }
+}
+
+/// Begins a message whose body is text if it can be, unless it is `raw`.
+pub(crate) fn draft(body: &[u8], raw: bool) -> Draft<'_> {
+    Draft::new(str::from_utf8(body).ok().filter(|_| !raw).map_or(Body::Data(body), Body::Text))
+}
+
 fn message(args: &Send) -> Result<Message, End> {
     let properties = pairs("property", "KEY=VALUE", &args.property)?;
-    let mut input = Vec::new();
-    let body = match (args.text.as_deref(), args.size) {
-        (None, Some(size)) => {
-            input.resize(size, b'x');
-            Body::Data(&input)
-        }
-        (Some("-"), _) => {
-            std::io::stdin()
-                .read_to_end(&mut input)
-                .map_err(|e| End::Usage(format!("cannot read standard input: {e}")))?;
-            std::str::from_utf8(&input).map_or(Body::Data(&input), Body::Text)
-        }
-        (Some(text), _) => Body::Text(text),
-        (None, None) => {
-            return Err(End::Usage("a message body is required: a TEXT, - for standard input, or --size BYTES".into()));
-        }
+    let body = match args.size {
+        Some(size) => vec![b'x'; size],
+        None => read_body(args.text.as_deref(), args.file.as_deref())?,
     };
-    let mut draft = Draft::new(match body {
-        Body::Text(text) if args.raw => Body::Data(text.as_bytes()),
-        body => body,
-    });
+    let mut draft = draft(&body, args.raw || args.size.is_some());
+    draft.properties.reply_to = args.reply_to.as_deref();
+    draft.properties.content_type = args.content_type.as_deref();
     draft.durable = Some(args.durable);
     draft.priority = args.priority;
     draft.ttl_ms = args.ttl;

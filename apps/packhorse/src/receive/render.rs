@@ -4,9 +4,10 @@ use crate::output::{escape_document, escape_lines};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_http::print::{body_line, body_raw, document};
 use serde_json::Value;
+use std::io::{self, IsTerminal};
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     /// The body and a newline.
     Line,
     /// Like `Line`, with terminal control characters escaped.
@@ -18,7 +19,16 @@ pub(super) enum Format {
 }
 
 impl Format {
-    pub(super) fn render(self, message: &[u8]) -> Vec<u8> {
+    pub(crate) fn choose(json: bool, raw: bool) -> Format {
+        match (json, raw) {
+            (true, _) => Format::Json,
+            (_, true) => Format::Raw,
+            _ if io::stdout().is_terminal() => Format::Terminal,
+            _ => Format::Line,
+        }
+    }
+
+    pub(crate) fn render(self, message: &[u8]) -> Vec<u8> {
         let mut out = match self {
             Format::Line | Format::Terminal => body_line(message),
             Format::Raw => body_raw(message),
