@@ -170,16 +170,7 @@ pub(crate) enum Verb {
 pub(crate) enum Queue {
     /// List queues
     #[command(arg = nodes::node_flag())]
-    List {
-        /// List at most N entries, from 1 to 1000
-        #[arg(long, value_name = "N")]
-        limit: Option<u32>,
-        /// Start after this queue name
-        #[arg(long, value_name = "NAME")]
-        after: Option<String>,
-        #[command(flatten)]
-        online: Online,
-    },
+    List(crate::queue_list::QueueList),
     /// Show the statistics and settings of a queue
     #[command(arg = nodes::node_flag())]
     Show {

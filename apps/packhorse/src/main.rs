@@ -30,6 +30,7 @@ mod online;
 mod operation;
 #[cfg(feature = "planted")]
 mod planted;
+mod queue_list;
 mod receive;
 mod reference;
 mod request;
@@ -136,7 +137,7 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Config(server::Config::Check { file }) => server::config_check(&file),
         Verb::Config(server::Config::Reload(online)) => server::config_reload(&online),
         Verb::Status(online) => online::status(&online),
-        Verb::Queue(Queue::List { limit, after, online }) => online::queue_list(limit, after.as_deref(), &online),
+        Verb::Queue(Queue::List(args)) => queue_list::run(&args),
         Verb::Queue(Queue::Show { name, online }) => online::queue_show(&name, &online),
         Verb::Queue(Queue::Create { name, settings, online }) => address::queue_create(&name, &settings, &online),
         Verb::Queue(Queue::Update(update)) => address::queue_update(&update),

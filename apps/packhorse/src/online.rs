@@ -1,14 +1,14 @@
 //! Verbs that speak HTTP to a running broker, and the screens they show.
 
 use crate::cli::Online;
-use crate::http::{Answer, Method, change, encode, get, get_node_pages, query, text};
+use crate::http::{Answer, Method, change, encode, get, query, text};
 use crate::operation::count;
 use crate::output::escape;
 use crate::table::{Table, entries};
 use crate::{CommandResult, nodes, operation};
 use packhorse_api::nodes::{CLUSTER, NODE};
 use packhorse_api::operations::Operation;
-use packhorse_api::queues::{Counts, Queue, QueuePage, Removed};
+use packhorse_api::queues::{Queue, Removed};
 use packhorse_api::status::Status;
 use packhorse_api::{field, to_json};
 use serde_json::Value;
@@ -58,23 +58,7 @@ pub(crate) fn status(online: &Online) -> CommandResult {
     })
 }
 
-pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
-    let header = ["QUEUE", "READY", "ACQUIRED", "DEPTH", "BYTES", "CONSUMERS", "ENQUEUED", "ACKNOWLEDGED"];
-    let mut rows = Vec::new();
-    let nodes = get_node_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
-        for Queue { name, counts, .. } in page.queues {
-            let Counts { ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total, .. } = counts;
-            let blocked = (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
-            rows.push((
-                cells![name, ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total],
-                blocked,
-            ));
-        }
-    })?;
-    nodes.table(&header, rows).print_unless_json(online)
-}
-
-fn blocked_producers(count: u64) -> String {
+pub(crate) fn blocked_producers(count: u64) -> String {
     format!("{count} {} blocked", if count == 1 { "producer" } else { "producers" })
 }
 

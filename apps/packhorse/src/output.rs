@@ -41,6 +41,11 @@ pub(crate) fn record(result: io::Result<()>) {
     }
 }
 
+/// Returns whether all writes to standard output have succeeded.
+pub(crate) fn is_open() -> bool {
+    FAILURE.get().is_none()
+}
+
 /// Returns the error that lost output, if any. A closed pipe is not an error: its reader has seen enough.
 pub(crate) fn failure() -> Option<&'static io::Error> {
     FAILURE.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)

@@ -15,6 +15,7 @@ pub mod clients;
 pub mod config;
 pub mod definitions;
 pub mod escape;
+pub mod filter;
 pub mod messages;
 pub mod network;
 pub mod nodes;
