@@ -6,16 +6,17 @@ use crate::operation::count;
 use crate::output::escape;
 use crate::table::{Table, entries};
 use crate::{CommandResult, nodes, operation};
-use packhorse_api::nodes::{CLUSTER, NODE};
+use packhorse_api::nodes::{CLUSTER, NODE, items, parts};
 use packhorse_api::operations::Operation;
 use packhorse_api::queues::{Queue, Removed};
-use packhorse_api::status::Status;
+use packhorse_api::status::{BrokerState, Status};
 use packhorse_api::{field, to_json};
+use packhorse_model::SortedSet;
 use serde_json::Value;
 
 pub(crate) fn status(online: &Online) -> CommandResult {
     get(online, "/api/v1/status", |status: Answer<Status>| {
-        let mut table = Table::new(&["STATUS", ""]);
+        let mut table = Table::new(&["STATUS", &verdict(&status)]);
         for cause in &status.blocked {
             let (producers, full) =
                 (blocked_producers(cause.producers), cause.address.as_deref().unwrap_or("the data disk"));
@@ -56,6 +57,26 @@ pub(crate) fn status(online: &Online) -> CommandResult {
         table.print();
         nodes::print_status(&status.json);
     })
+}
+
+/// Says in one line whether the broker, or any node of its cluster, needs an operator.
+fn verdict(status: &Answer<Status>) -> String {
+    let (nodes, mut concerns) = (parts(&status.json), Vec::new());
+    let all = Vec::from_iter([&status.json].into_iter().chain(nodes.iter().skip(1).map(|node| node.json)));
+    let listed = |list: &'static str| all.iter().flat_map(move |node| items(&node[list]));
+    if !matches!(status.state, BrokerState::Ready | BrokerState::Standby) {
+        concerns.push(status.state.to_string());
+    }
+    let blocked = listed("blocked").filter_map(|cause| cause["producers"].as_u64()).sum();
+    concerns.extend((blocked > 0).then(|| blocked_producers(blocked)));
+    concerns.extend(nodes.iter().filter(|node| node.is_unknown()).map(|node| format!("node {} unknown", node.name)));
+    let codes = SortedSet::from_iter(listed("alarms").filter_map(|alarm| alarm["code"].as_str()));
+    concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
+    if concerns.is_empty() {
+        format!("healthy: {}, no alarm, no blocked producer", status.state)
+    } else {
+        format!("needs attention: {}", concerns.join(", "))
+    }
 }
 
 pub(crate) fn blocked_producers(count: u64) -> String {

@@ -43,12 +43,14 @@ async fn a_blocked_producer_is_marked_and_listed_first() {
     rig.run("queue create z --max-messages 1");
     rig.run("send z text");
     assert!(!rig.run("queue list").contains("STATE") && !rig.run("status").contains("BLOCKED"));
+    assert!(rig.run("status").lines().next().unwrap().contains("healthy: ready"));
 
     let mut stomp = TcpStream::connect(rig.broker.facts["stomp"][0].as_str().unwrap()).unwrap();
     stomp
         .write_all(b"CONNECT\naccept-version:1.2\nhost:x\nclient-id:stuck\n\n\0SEND\ndestination:z\nreceipt:1\n\nx\0")
         .unwrap();
     rig.wait_for("z", "blocked_producers", 1);
+    assert!(rig.run("status").lines().next().unwrap().contains("needs attention: 1 producer blocked"));
     let first_row = |line| rig.run(line).lines().nth(1).unwrap().to_string();
     assert!(first_row("status").contains("1 producer blocked because z is full"));
     assert!(first_row("queue list").starts_with('z') && first_row("queue list").ends_with("1 producer blocked"));
