@@ -3,7 +3,9 @@
 use crate::CommandResult;
 use crate::cli::Cli;
 use crate::generate::with_unit;
+use crate::table::entries;
 use clap::{Arg, Command, CommandFactory, ValueEnum};
+use packhorse_api::nodes::items;
 use packhorse_runtime::{Kind, SETTINGS, Setting, Value};
 use std::collections::BTreeMap;
 
@@ -15,6 +17,7 @@ pub(crate) enum Page {
     Cli,
     Settings,
     Metrics,
+    Http,
 }
 
 pub(crate) fn print(page: Page) -> CommandResult {
@@ -22,6 +25,7 @@ pub(crate) fn print(page: Page) -> CommandResult {
         Page::Cli => commands(),
         Page::Settings => settings(),
         Page::Metrics => metrics(),
+        Page::Http => routes(),
     }
     Ok(())
 }
@@ -141,5 +145,25 @@ fn metrics() {
     outln!("\n| Metric | Type | Meaning |\n|---|---|---|");
     for (name, help) in by_name("# HELP ") {
         outln!("| `{name}` | {} | {} |", types[name], cell(help));
+    }
+}
+
+fn routes() {
+    let (document, mut sections) = (packhorse_http::openapi(), BTreeMap::<_, Vec<_>>::new());
+    for (path, methods) in entries(&document["paths"]) {
+        let section = path.strip_prefix("/api/v1/").and_then(|rest| rest.split('/').next()).unwrap_or("health");
+        for (method, operation) in entries(methods) {
+            let [access, summary, details] =
+                ["x-access", "summary", "description"].map(|field| cell(operation[field].as_str().unwrap_or_default()));
+            let query = items(&operation["parameters"]).iter().filter(|parameter| parameter["in"] == "query");
+            let query =
+                Vec::from_iter(query.filter_map(|parameter| Some(format!("`{}`", parameter["name"].as_str()?))));
+            let (method, meaning) = (method.to_uppercase(), format!("{summary}. {details}"));
+            let row = format!("| `{method} {path}` | {access} | {} | {} |", query.join(" "), meaning.trim());
+            sections.entry(section).or_default().push(row);
+        }
+    }
+    for (section, rows) in sections {
+        outln!("\n## {section}\n\n| Route | Access | Query | Purpose |\n|---|---|---|---|\n{}", rows.join("\n"));
     }
 }

@@ -162,6 +162,7 @@ fn the_reference_pages_are_current() {
         ("cli", include_str!("../../../../docs/reference/cli.md")),
         ("settings", CONFIGURATION),
         ("metrics", include_str!("../../../../docs/reference/metrics.md")),
+        ("http", include_str!("../../../../docs/reference/http.md")),
     ] {
         let generated = packhorse().args(["reference", subject]).output().unwrap().stdout;
         let (_, committed) = page.split_once("-->\n").unwrap();
