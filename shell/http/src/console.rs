@@ -11,9 +11,11 @@ mod format;
 mod history;
 mod layout;
 mod login;
+mod meters;
 mod nodes;
 mod pages;
 mod sessions;
+mod snapshot;
 mod sso;
 mod visit;
 
@@ -53,13 +55,23 @@ struct Console {
     api: Router,
     sessions: sessions::Sessions,
     history: history::History,
+    snapshots: snapshot::Snapshots,
+    connection_meters: meters::Meters<String>,
     notices: actions::Notices,
 }
 
 /// Starts sampling for the charts. Returns the console's routes, which pass all other paths to `api`.
 pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
-    let (history, notices) = Default::default();
-    let console = Arc::new(Console { app, api: api.clone(), sessions: sessions::Sessions::new(), history, notices });
+    let (history, snapshots, connection_meters, notices) = Default::default();
+    let console = Arc::new(Console {
+        app,
+        api: api.clone(),
+        sessions: sessions::Sessions::new(),
+        history,
+        snapshots,
+        connection_meters,
+        notices,
+    });
     if console.app.node.monitoring.get().is_some() {
         tokio::spawn(history::sample(Arc::clone(&console)));
     }

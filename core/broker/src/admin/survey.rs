@@ -11,7 +11,13 @@ impl Executor<'_> {
         let mut survey = Survey { deleted: counters(&retired.totals), latency: retired.latency, ..Survey::default() };
         survey.all.counters = survey.deleted;
         let mut ranked = Vec::new();
-        for queue in self.queues.iter().filter(|queue| is_listed(queue)) {
+        let (named, others) = match &query.filter {
+            QueueFilter::Named(name) if query.skips_others => {
+                (self.topology.directory().by_name(name).and_then(|queue| self.queues.get(queue.id)), 0)
+            }
+            _ => (None, usize::MAX),
+        };
+        for queue in self.queues.iter().take(others).chain(named).filter(|queue| is_listed(queue)) {
             let figures = self.figures(queue);
             survey.all.add(&figures);
             survey.latency.add(&queue.latency());

@@ -21,12 +21,14 @@ pub struct SurveyQuery {
     pub limit: usize,
     /// Leaves out temporary destinations and their subscriptions.
     pub hides_temporary: bool,
+    /// With [`QueueFilter::Named`]: visits no other queue, so the sums in the answer are incomplete.
+    pub skips_others: bool,
 }
 
 impl SurveyQuery {
     /// Asks for the first `limit` queues that pass `filter`.
     pub fn new(filter: QueueFilter, order: QueueOrder, limit: usize) -> SurveyQuery {
-        SurveyQuery { filter, order, reverse: false, limit, hides_temporary: false }
+        SurveyQuery { filter, order, reverse: false, limit, hides_temporary: false, skips_others: false }
     }
 
     /// Sorts items by rank and name, and keeps the first `limit`.
@@ -81,6 +83,8 @@ pub enum QueueOrder {
     Bytes,
     /// By the age of the oldest message.
     Age,
+    /// By the messages that they have received.
+    Enqueued,
 }
 
 /// A class, and a value within it. Higher ranks come first.
@@ -101,6 +105,7 @@ impl QueueOrder {
             QueueOrder::Consumers => (0, counters.consumers),
             QueueOrder::Bytes => (0, counters.bytes),
             QueueOrder::Age => (0, queue.oldest_age_ms),
+            QueueOrder::Enqueued => (0, counters.enqueued_total),
         }
     }
 }

@@ -118,7 +118,9 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     let form = Fields::read(body, FORM_BYTES).await?;
     check_csrf(&visit.csrf, form.get("csrf"))?;
     let mut action = describe(visit, name, &form).await?;
-    match action.submit(visit, &form).await {
+    let result = action.submit(visit, &form).await;
+    visit.console.snapshots.clear();
+    match result {
         // A long or failed bulk operation.
         Ok(answer) if Operation::from_json(&answer).is_ok_and(|operation| operation.state != OperationState::Done) => {
             Ok(Redirect::to("/console/operations").into_response())

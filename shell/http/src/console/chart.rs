@@ -1,8 +1,10 @@
 //! Line charts in SVG. Coordinates are percentages, and the style sheet stretches them.
 
 use super::format::{Number, amount};
-use super::history::Sample;
+use super::history::RANGES;
+use super::visit::Visit;
 use askama::Template;
+use packhorse_model::QueueId;
 use std::time::Instant;
 
 #[derive(Template)]
@@ -24,8 +26,9 @@ struct Line {
 }
 
 impl Chart {
-    /// Returns the charts of rates and depth.
-    pub(super) fn pair(samples: &[Sample]) -> [Chart; 2] {
+    /// Returns the charts of rates and depth, for a queue or the whole broker.
+    pub(super) fn pair(visit: &Visit, queue: Option<QueueId>) -> [Chart; 2] {
+        let samples = visit.console.history.samples(queue, visit.range());
         let rates = samples.windows(2).map(|pair| (pair[1].at, pair[1].rates_since(&pair[0]).into()));
         let depths = samples.iter().map(|sample| (sample.at, [sample.depth as f64, sample.unacknowledged as f64]));
         let minutes = samples.first().map_or(1, |first| first.at.elapsed().as_secs().div_ceil(60).max(1));
@@ -50,6 +53,17 @@ impl Chart {
             }
         });
         Chart { title, lines, top, minutes }
+    }
+}
+
+impl Visit {
+    fn range(&self) -> usize {
+        RANGES.iter().position(|(label, ..)| label.eq_ignore_ascii_case(self.query.get("range"))).unwrap_or(0)
+    }
+
+    /// Returns the label and URL of each range, and whether it is shown.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (&'static str, String, bool)> {
+        RANGES.into_iter().enumerate().map(|(at, (label, ..))| (label, self.with("range", label), at == self.range()))
     }
 }
 

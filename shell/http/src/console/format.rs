@@ -134,6 +134,10 @@ pub(super) fn amount(value: Option<f64>) -> String {
     }
 }
 
+pub(super) fn amounts(rates: &super::meters::Rates) -> [String; 2] {
+    <[_; 2]>::from(rates.unzip()).map(amount)
+}
+
 /// Shows 16 bytes per line, as `hexdump -C` does.
 pub(super) fn hex_dump(bytes: &[u8]) -> String {
     let line = |(index, line): (usize, &[u8])| {

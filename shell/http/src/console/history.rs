@@ -2,18 +2,22 @@
 
 use super::Console;
 use crate::monitoring::survey;
-use crate::problem::Problem;
-use packhorse_broker::{Counters, QueueFilter, QueueOrder, Survey, SurveyQuery};
+use packhorse_broker::{Counters, QueueFilter, QueueOrder, SurveyQuery};
 use packhorse_model::{QueueId, SortedMap};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const WINDOW: Duration = Duration::from_secs(600);
+/// The label, the length and the minimum time between samples of each range that a chart can show.
+pub(super) const RANGES: [(&str, Duration, Duration); 3] = [
+    ("10 minutes", Duration::from_secs(600), SPACING),
+    ("Hour", Duration::from_secs(3600), Duration::from_secs(30)),
+    ("Day", Duration::from_secs(86_400), Duration::from_secs(360)),
+];
 /// Minimum time between samples, however many pages are open.
-const SPACING: Duration = Duration::from_millis(1800);
-const MAX_SERIES: usize = 500;
-/// What is sampled even if no page is open.
+pub(super) const SPACING: Duration = Duration::from_millis(1800);
+const MAX_SERIES: usize = 300;
+/// What is sampled even if no page is open: so many queues that need attention, and as many busy ones.
 const BACKGROUND_QUEUES: usize = 100;
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -42,20 +46,22 @@ impl Sample {
 
 /// The key `None` is the whole broker.
 #[derive(Default)]
-pub(super) struct History(Mutex<SortedMap<Option<QueueId>, VecDeque<Sample>>>);
+pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RANGES.len()]>>);
 
 impl History {
     fn record(&self, samples: impl Iterator<Item = (Option<QueueId>, Sample)>) {
         let mut all = self.0.lock().expect("a panic ends the process");
         for (key, sample) in samples {
-            let series = all.entry(key).or_default();
-            if series.back().is_none_or(|last| sample.at >= last.at + SPACING) {
-                series.push_back(sample);
+            for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES) {
+                while series.pop_front_if(|first| first.at + length < sample.at).is_some() {}
+                if series.back().is_none_or(|last| sample.at >= last.at + spacing) {
+                    series.push_back(sample);
+                }
             }
-            while series.pop_front_if(|first| first.at + WINDOW < sample.at).is_some() {}
         }
         if let Some(excess @ 1..) = all.len().checked_sub(MAX_SERIES) {
-            let mut queues = Vec::from_iter(all.iter().filter_map(|(key, series)| Some((series.back()?.at, (*key)?))));
+            let mut queues =
+                Vec::from_iter(all.iter().filter_map(|(key, series)| Some((series[0].back()?.at, (*key)?))));
             queues.sort_unstable();
             for (_, stale) in &queues[..excess] {
                 all.remove(&Some(*stale));
@@ -63,41 +69,47 @@ impl History {
         }
     }
 
-    pub(super) fn samples(&self, key: Option<QueueId>) -> Vec<Sample> {
-        self.0.lock().expect("a panic ends the process").get(&key).cloned().unwrap_or_default().into()
+    /// Returns the samples of one of the [`RANGES`], followed by the latest two of all.
+    pub(super) fn samples(&self, key: Option<QueueId>, range: usize) -> Vec<Sample> {
+        let all = self.0.lock().expect("a panic ends the process");
+        let Some(series) = all.get(&key) else { return Vec::new() };
+        let latest = series[0].range(series[0].len().saturating_sub(2)..);
+        let earlier =
+            series[range].iter().take_while(|sample| latest.clone().all(|next| sample.at + SPACING <= next.at));
+        earlier.chain(latest.clone()).copied().collect()
     }
 
     /// Returns the latest rates, once there are two samples.
-    pub(super) fn rates(&self, queue: QueueId) -> Option<(f64, f64)> {
-        self.samples(Some(queue)).last_chunk().map(|[earlier, latest]| latest.rates_since(earlier))
-    }
-}
-
-impl Console {
-    /// Surveys the queues, and keeps samples of those after the first `skip`, which it omits.
-    pub(super) async fn survey(&self, query: SurveyQuery, skip: usize) -> Result<Survey, Problem> {
-        let mut survey = survey(&self.app, query).await?;
-        survey.queues.drain(..skip.min(survey.queues.len()));
-        self.record(&survey);
-        Ok(survey)
+    pub(super) fn rates(&self, key: Option<QueueId>) -> Option<(f64, f64)> {
+        let all = self.0.lock().expect("a panic ends the process");
+        let mut samples = all.get(&key)?[0].iter().rev();
+        Some(samples.next()?.rates_since(samples.next()?))
     }
 
-    /// Adds a sample for each queue of a survey of this node.
-    pub(super) fn record(&self, survey: &Survey) {
-        let now = Instant::now();
-        let all = survey.queues.iter().map(|queue| (Some(queue.id), &queue.figures)).chain([(None, &survey.all)]);
-        self.history.record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
+    /// Adds a sample of a queue, or of the whole broker.
+    pub(super) fn add(&self, key: Option<QueueId>, counters: &Counters) {
+        self.record([(key, Sample::new(Instant::now(), counters))].into_iter());
     }
 }
 
 /// Samples until the server stops, so that charts show what happened before the console was opened.
 pub(super) async fn sample(console: Arc<Console>) {
-    let query = SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, BACKGROUND_QUEUES);
     let mut queues = 0;
     loop {
         // A survey visits every queue. Waiting in proportion keeps its share of the CPU constant.
-        tokio::time::sleep(BACKGROUND_INTERVAL.max(Duration::from_millis(2 * queues))).await;
-        queues = console.survey(query.clone(), 0).await.map_or(0, |survey| survey.matching);
+        tokio::time::sleep(BACKGROUND_INTERVAL.max(Duration::from_millis(3 * queues))).await;
+        console.snapshots.expire();
+        console.connection_meters.expire();
+        for order in [QueueOrder::Attention, QueueOrder::Enqueued] {
+            let query = SurveyQuery::new(QueueFilter::Lasting, order, BACKGROUND_QUEUES);
+            let (Ok(survey), now) = (survey(&console.app, query).await, Instant::now()) else { break };
+            let all = survey.queues.iter().map(|queue| (Some(queue.id), &queue.figures)).chain([(None, &survey.all)]);
+            console.history.record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
+            queues = survey.matching;
+            if queues <= BACKGROUND_QUEUES as u64 {
+                break;
+            }
+        }
     }
 }
 
@@ -114,7 +126,19 @@ mod tests {
             history.record([0, second].map(|id| (Some(QueueId(id)), sample)).into_iter());
         }
         assert_eq!(history.0.lock().unwrap().len(), MAX_SERIES);
-        assert_eq!(history.samples(Some(QueueId(0))).len(), 301);
-        assert_eq!(history.rates(QueueId(0)), Some((5.0, 1.0)));
+        assert_eq!(history.samples(Some(QueueId(0)), 0).len(), 301);
+        assert_eq!(history.rates(Some(QueueId(0))), Some((5.0, 1.0)));
+    }
+
+    #[test]
+    fn each_range_is_covered_within_a_fixed_amount_of_memory() {
+        let (history, start) = (History::default(), Instant::now());
+        history.record((0..60_000).map(|n| (None, Sample::new(start + n * SPACING, &Counters::default()))));
+        for (range, (_, length, spacing)) in RANGES.into_iter().enumerate() {
+            let samples = history.samples(None, range);
+            assert!((length - spacing * 2..=length).contains(&(samples.last().unwrap().at - samples[0].at)));
+        }
+        let slots: usize = history.0.lock().unwrap()[&None].iter().map(VecDeque::capacity).sum();
+        assert!(MAX_SERIES * slots * size_of::<Sample>() < 16 << 20);
     }
 }

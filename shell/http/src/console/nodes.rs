@@ -1,18 +1,20 @@
 //! What pages show of the other nodes of a cluster.
 
 use super::format::Number;
+use super::snapshot::QueueRow;
 use super::visit::Visit;
 use crate::nodes::Nodes;
 use crate::nodes::survey::of_others;
 use crate::problem::Problem;
 use packhorse_api::nodes::{by_node, items, parts};
 use packhorse_broker::{QueueFilter, QueueOrder, Survey, SurveyQuery};
-use packhorse_model::{SortedMap, SortedSet};
+use packhorse_model::{SortedMap, sort_by};
 use serde_json::Value;
 use std::sync::MutexGuard;
+use std::time::Instant;
 
 /// Collected while a page gets its data.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct NodeNotes {
     pub(super) is_cluster: bool,
     /// Why a node is missing from the page, by its name.
@@ -51,48 +53,46 @@ impl Visit {
         self.notes().shares.get(name).cloned()
     }
 
-    /// Ranks the queues by their sums over all nodes, and omits the first `skip`. Charts and rates remain this node's.
-    pub(super) async fn survey(&self, query: SurveyQuery, skip: usize) -> Result<Survey, Problem> {
-        let app = &self.console.app;
-        let nodes = Nodes::list(app, &self.principal).await?;
-        if nodes.is_alone() {
-            return self.console.survey(query, skip).await;
+    /// Returns one queue or all, in name order, and the rest of the survey. Adds a sample to the page's charts.
+    pub(super) async fn survey(&self, filter: QueueFilter) -> Result<(Vec<QueueRow>, Survey), Problem> {
+        let (console, is_one) = (&self.console, matches!(filter, QueueFilter::Named(_)));
+        let nodes = Nodes::list(&console.app, &self.principal).await?;
+        let others = if nodes.is_alone() { Vec::new() } else { of_others(&nodes, &filter, None).await };
+        let mut query = SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
+        (query.skips_others, query.hides_temporary) = (is_one, !is_one && !self.is_admin);
+        let (mut survey, now) = (crate::monitoring::survey(&console.app, query).await?, Instant::now());
+        match survey.queues.first() {
+            _ if !is_one => console.history.add(None, &survey.all.counters),
+            Some(queue) => console.history.add(Some(queue.id), &queue.figures.counters),
+            None => {}
         }
-        let mut all = query.clone();
-        (all.limit, all.order) = (usize::MAX, QueueOrder::Name);
-        if query.filter == QueueFilter::Stuck {
-            all.filter = QueueFilter::Containing(String::new());
+        let mut own = Vec::new();
+        for (id, counters) in survey.queues.iter().map(|queue| (queue.id, &queue.figures.counters)) {
+            let totals = [counters.enqueued_total, counters.acknowledged_total + counters.moved_total];
+            let rates = console.snapshots.meters.read(id.0, totals, now).or_else(|| console.history.rates(Some(id)));
+            own.push((counters.depth, rates));
         }
-        let others = of_others(&nodes, &all.filter, None).await;
-        let mut own = crate::monitoring::survey(app, all).await?;
-        let mut survey = own.clone();
         for other in &others {
+            self.notes().is_cluster = true;
             survey.dead_letters += other.dead_letters;
             match &other.queues {
                 Ok(queues) => survey.add_node(queues.clone()),
                 Err(why) => drop(self.notes().unknown.insert(other.node.clone(), why.clone())),
             }
         }
-        survey.queues.retain(|queue| query.filter != QueueFilter::Stuck || queue.figures.symptom().is_some());
-        survey.matching = survey.queues.len() as u64;
-        survey.merge(Survey::default(), &query);
-        survey.queues.drain(..skip.min(survey.queues.len()));
-
-        let shown = SortedSet::from_iter(survey.queues.iter().map(|queue| queue.name.as_str()));
-        own.queues.retain(|queue| shown.contains(&queue.name.as_str()));
-        self.console.record(&own);
-        let mut notes = self.notes();
-        notes.is_cluster = true;
-        for name in survey.queues.iter().map(|queue| &queue.name) {
-            let here = own.queues.iter().find(|queue| queue.name == *name).map_or(0, |it| it.figures.counters.depth);
-            let mut text = format!("{}={}", app.node.name, here.grouped());
+        let mut rows = Vec::with_capacity(survey.queues.len());
+        for (at, queue) in std::mem::take(&mut survey.queues).into_iter().enumerate() {
+            let ((here, rates), mut shares) = (own.get(at).copied().unwrap_or_default(), None);
             for other in &others {
-                let depth = other.queues.as_ref().map(|queues| queues.get(name).map_or(0, |it| it.counters.depth));
-                text += &format!(" {}={}", other.node, depth.map_or("unknown".into(), |depth| depth.grouped()));
+                let depth = other.queues.as_ref().map(|all| all.get(&queue.name).map_or(0, |it| it.counters.depth));
+                *shares.get_or_insert_with(|| format!("{}={}", console.app.node.name, here.grouped())) +=
+                    &format!(" {}={}", other.node, depth.map_or("unknown".into(), |depth| depth.grouped()));
             }
-            notes.shares.insert(name.clone(), text);
+            rows.push(QueueRow { shares, rates, ..QueueRow::new(queue.id, queue.name, queue.figures) });
         }
-        drop(shown);
-        Ok(survey)
+        if rows.len() > own.len() {
+            sort_by(&mut rows, |a, b| a.name.cmp(&b.name));
+        }
+        Ok((rows, survey))
     }
 }

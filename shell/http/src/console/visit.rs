@@ -1,6 +1,7 @@
 //! One request of a logged-in viewer or administrator.
 
 use super::form::{Fields, url};
+use super::format::Text;
 use super::{Console, layout, login};
 use crate::access::channel;
 use crate::access::login::{authenticate, require_privacy};
@@ -66,6 +67,11 @@ impl Visit {
             notes: Mutex::default(),
             is_refresh: head.headers.contains_key("x-refresh"),
         })
+    }
+
+    /// Returns a parameter as HTML for a form field.
+    pub(super) fn form_value(&self, name: &str) -> String {
+        self.query.get(name).as_form_value()
     }
 
     /// Returns the URL of this page with one parameter replaced.

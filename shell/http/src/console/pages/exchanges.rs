@@ -3,7 +3,6 @@
 use super::table::Table;
 use crate::console::client::List;
 use crate::console::form::{encode, url};
-use crate::console::format::Text;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;

@@ -1,96 +1,182 @@
-//! The overview: alarms, stuck queues with their causes, rates and depth.
+//! The overview: the broker's health, and then what needs attention, with the most harmful first.
 
 use super::queue::unexplained;
-use crate::api::gathered;
+use crate::access::hide_temporary_names;
 use crate::console::chart::Chart;
 use crate::console::form::encode;
-use crate::console::format::{Number, Text};
+use crate::console::format::{Number, Text, amounts};
 use crate::console::layout::Page;
+use crate::console::snapshot::{OFFLINE, QueueRow, Snapshot};
 use crate::console::visit::Visit;
-use crate::database::unless_unavailable;
+use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
 use askama::Template;
 use futures_util::future::join_all;
-use packhorse_api::Response;
 use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{NodePart, items, parts};
-use packhorse_api::status::{BlockedProducers, Redundancy, Status};
-use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
-use serde_json::Value;
+use packhorse_api::status::{DiskStatus, Redundancy, Store};
+use packhorse_model::{SortedMap, sort_by_key};
+use std::cmp::Reverse;
 
-/// Maximum queues that are explained, and maximum alarms that are shown.
-const FINDINGS: usize = 10;
+/// Maximum full destinations that are named.
+const CAUSES: usize = 3;
+
+/// The queues that have one symptom.
+struct Finding<'a> {
+    /// The one with the oldest message.
+    worst: &'a QueueRow,
+    queues: u64,
+    messages: u64,
+}
+
+/// The alarms that have one code, on all nodes.
+struct Alarms<'a> {
+    code: &'a str,
+    /// The text of the first, and its node unless that is this one.
+    text: String,
+    node: Option<&'a str>,
+    count: u64,
+}
 
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct Overview<'a> {
-    status: ShardReport,
+    visit: &'a Visit,
+    snapshot: &'a Snapshot,
     nodes: Vec<NodePart<'a>>,
-    /// The node, code and text of the alarms of other nodes.
-    other_alarms: Vec<[&'a str; 3]>,
-    blocked: Vec<BlockedProducers>,
-    survey: &'a Survey,
-    stuck: Vec<(&'a SurveyedQueue, Explanation)>,
-    charts: [Chart; 2],
+    disk: Option<DiskStatus>,
+    memory_budget: Option<u64>,
+    store: Store,
+    /// Whether the store is a database, and then whether that is available.
+    database: Option<bool>,
     /// With the replication mode.
     redundancy: Option<(String, Redundancy)>,
+    rates: [String; 2],
+    /// What is full, with the number of its blocked producers.
+    blocked: Vec<(String, u64)>,
+    alarms: Vec<Alarms<'a>>,
+    findings: Vec<(Finding<'a>, Option<Explanation>)>,
+    charts: [Chart; 2],
     uptime_ms: u64,
-    is_complete: bool,
+}
+
+impl Overview<'_> {
+    /// Returns the cluster's statistic at this JSON pointer, or else this node's.
+    fn total(&self, pointer: &str, own: &u64) -> u64 {
+        self.snapshot.cluster.pointer(pointer).and_then(serde_json::Value::as_u64).unwrap_or(*own)
+    }
+
+    fn unknown_nodes(&self) -> usize {
+        self.visit.unknown_nodes().len()
+    }
+
+    fn blocked_producers(&self) -> u64 {
+        self.blocked.iter().map(|(_, producers)| producers).sum()
+    }
+
+    /// Returns a tone and one line.
+    fn verdict(&self) -> (&'static str, String) {
+        let stuck = self.findings.iter().filter(|(it, _)| it.worst.symptom != Some(OFFLINE)).map(|(it, _)| it.queues);
+        let counts = [
+            (self.blocked_producers(), "producer", " blocked", "bad"),
+            (self.alarms.iter().map(|alarms| alarms.count).sum(), "alarm", "", "bad"),
+            (self.unknown_nodes() as u64, "node", " unknown", "bad"),
+            (stuck.sum(), "queue", " stuck", "warn"),
+        ];
+        let concerns = counts.iter().filter(|(count, ..)| *count > 0);
+        match concerns.clone().next() {
+            Some((.., tone)) => {
+                (tone, Vec::from_iter(concerns.map(|(count, noun, how, _)| count.of(noun) + how)).join(", "))
+            }
+            None => ("good", "No alarm is active and no queue is stuck".into()),
+        }
+    }
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let console = &visit.console;
-    let mut query = SurveyQuery::new(QueueFilter::Stuck, QueueOrder::Attention, FINDINGS);
-    query.hides_temporary = !visit.is_admin;
-    let mut survey = visit.survey(query, 0).await?;
-    let mut status = gathered(&console.app).await?;
+    let (node, snapshot) = (&visit.console.app.node, &*visit.console.snapshots.get(visit).await?);
+    let (nodes, findings, config) = (parts(&snapshot.cluster), findings(snapshot), node.current_config());
+    let explanations = join_all(findings.iter().map(|finding| explain(visit, finding.worst))).await;
+    let (mut blocked, mut alarms) = (blocked(snapshot, &nodes), alarms(snapshot, &nodes));
     if !visit.is_admin {
-        status.alarms.iter_mut().for_each(|alarm| alarm.text = crate::access::hide_temporary_names(&alarm.text));
-        let addresses = status.blocked.iter_mut().filter_map(|cause| cause.address.as_mut());
-        addresses.for_each(|address| *address = crate::access::hide_temporary_names(address));
+        let texts = alarms.iter_mut().map(|alarms| &mut alarms.text).chain(blocked.iter_mut().map(|(full, _)| full));
+        texts.for_each(|text| *text = hide_temporary_names(text));
     }
-    let mut cluster = Value::Null;
-    if visit.is_cluster() {
-        cluster = visit.call(axum::http::Method::GET, "/status", &Value::Null).await?;
-        let sums = Status::from_json(&cluster).map_err(|_| Problem::unexpected_reply())?;
-        (status.queues, status.connections) = (sums.queues, sums.connections);
-        status.transactions.0.in_doubt = sums.transactions.in_doubt;
-        (survey.all.counters.depth, survey.all.counters.bytes) = (sums.totals.depth, sums.totals.bytes);
-    }
-    let (nodes, mut other_alarms) = (parts(&cluster), Vec::new());
-    for node in nodes.iter().skip(1) {
-        for alarm in items(&node.json["alarms"]).iter().take(FINDINGS) {
-            let [code, text] = ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
-            other_alarms.push([node.name, code, text]);
-        }
-    }
-    let explanations = join_all(survey.queues.iter().map(|queue| explain(visit, queue))).await;
-    let stuck = survey.queues.iter().zip(explanations).filter_map(|(queue, why)| Some((queue, why?))).collect();
+    let budget = items(&config["settings"]).iter().find(|setting| setting["name"] == "limits.memory_bytes");
     let overview = Overview {
-        blocked: crate::clients::blocked_producers(&status.blocked),
-        status,
-        survey: &survey,
-        is_complete: visit.unknown_nodes().is_empty(),
+        visit,
+        snapshot,
         nodes,
-        other_alarms,
-        stuck,
-        redundancy: console.app.node.redundancy(),
-        charts: Chart::pair(&console.history.samples(None)),
-        uptime_ms: console.app.node.started.elapsed().as_secs() * 1000,
+        disk: node.directory.get().and_then(|directory| directory.disk()),
+        memory_budget: budget.and_then(|setting| setting["value"].as_u64()),
+        store: crate::render::store(snapshot.status.store),
+        database: node.database.get().map(|_| outage(node).is_none()),
+        redundancy: node.redundancy(),
+        rates: amounts(&visit.console.history.rates(None)),
+        blocked,
+        alarms,
+        findings: findings.into_iter().zip(explanations).collect(),
+        charts: Chart::pair(visit, None),
+        uptime_ms: node.started.elapsed().as_secs() * 1000,
     };
     Ok(Page::new("Overview", &overview))
 }
 
+fn findings(snapshot: &Snapshot) -> Vec<Finding<'_>> {
+    let mut by_harm = SortedMap::new();
+    for queue in snapshot.queues.iter().filter(|queue| queue.harm > 0) {
+        let finding = by_harm.entry(Reverse(queue.harm)).or_insert(Finding { worst: queue, queues: 0, messages: 0 });
+        finding.queues += 1;
+        finding.messages += queue.figures.counters.depth;
+        if queue.figures.oldest_age_ms > finding.worst.figures.oldest_age_ms {
+            finding.worst = queue;
+        }
+    }
+    by_harm.into_values().collect()
+}
+
+fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
+    const DISK: &str = "the data disk";
+    let own = crate::clients::blocked_producers(&snapshot.status.blocked).into_iter();
+    let mut all = Vec::from_iter(own.map(|cause| (cause.address.unwrap_or(DISK.into()), cause.producers)));
+    for node in nodes.iter().skip(1) {
+        for cause in items(&node.json["blocked"]) {
+            let full = format!("{} on node {}", cause["address"].as_str().unwrap_or(DISK), node.name);
+            all.push((full, cause["producers"].as_u64().unwrap_or(0)));
+        }
+    }
+    sort_by_key(&mut all, |(_, producers)| Reverse(*producers));
+    all
+}
+
+fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>> {
+    let mut all: Vec<Alarms<'_>> = Vec::new();
+    let mut add = |node, code: &'a str, text: &str| match all.iter_mut().find(|alarms| alarms.code == code) {
+        Some(alarms) => alarms.count += 1,
+        None => all.push(Alarms { code, text: text.into(), node, count: 1 }),
+    };
+    snapshot.status.alarms.iter().for_each(|alarm| add(None, alarm.code, &alarm.text));
+    for node in nodes.iter().skip(1) {
+        for alarm in items(&node.json["alarms"]) {
+            let [code, text] = ["code", "text"].map(|field| alarm[field].as_str().unwrap_or_default());
+            add(Some(node.name), code, text);
+        }
+    }
+    // An alarm without a page of its own concerns the store, and so all queues.
+    sort_by_key(&mut all, |alarms| page_of(alarms.code).is_some());
+    all
+}
+
 /// Returns `None` if the queue was deleted after the survey.
-async fn explain(visit: &Visit, queue: &SurveyedQueue) -> Option<Explanation> {
+async fn explain(visit: &Visit, queue: &QueueRow) -> Option<Explanation> {
     let path = format!("/queues/{}/explain", encode(&queue.name));
     let found = unless_unavailable(&visit.console.app.node, visit.find(&path)).await;
     found.unwrap_or_else(|problem| Some(unexplained(&problem)))
 }
 
 /// Returns the page on which to follow up an alarm.
-fn page_of(alarm: &Alarm) -> Option<&'static str> {
-    match alarm.code.split('-').next()? {
+fn page_of(code: &str) -> Option<&'static str> {
+    match code.split('-').next()? {
         "bridge" | "peer" | "node" | "lane" | "messages" => Some("/console/network"),
         "transactions" => Some("/console/transactions"),
         "dead" | "expiry" => Some("/console/dead-letters"),

@@ -6,6 +6,7 @@ use crate::console::client::List;
 use crate::console::form::{encode, url};
 use crate::console::format::{Json, Number, Text};
 use crate::console::layout::Page;
+use crate::console::snapshot::QueueRow;
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
@@ -14,7 +15,7 @@ use packhorse_api::clients::{Link, LinkPage};
 use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
 use packhorse_api::nodes::{NodePart, parts};
 use packhorse_api::{Response, queues};
-use packhorse_broker::{Alarm, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
+use packhorse_broker::{Alarm, QueueFilter};
 use serde_json::{Map, Value};
 
 const MESSAGES: usize = 25;
@@ -41,7 +42,7 @@ pub(super) fn unexplained(problem: &Problem) -> Explanation {
 #[template(path = "queue.html")]
 struct Queue<'a> {
     visit: &'a Visit,
-    queue: &'a SurveyedQueue,
+    queue: &'a QueueRow,
     settings: Map<String, Value>,
     outage: Option<Alarm>,
     nodes: Vec<NodePart<'a>>,
@@ -69,9 +70,9 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let path = format!("/queues/{}", encode(query.get("name")));
     let json = visit.call(axum::http::Method::GET, &path, &Value::Null).await?;
     let queues::Queue { name, settings, .. } = Response::from_json(&json).map_err(|_| Problem::unexpected_reply())?;
-    let survey = visit.survey(SurveyQuery::new(QueueFilter::Named(name.clone()), QueueOrder::Name, 1), 0).await?;
+    let (rows, _) = visit.survey(QueueFilter::Named(name.clone())).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
-    let queue = survey.queues.first().ok_or_else(deleted)?;
+    let queue = rows.first().ok_or_else(deleted)?;
     let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
     let (node, explain) = (&console.app.node, format!("{path}/explain"));
     let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
@@ -84,7 +85,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         outage: outage(node),
         nodes: parts(&json),
         why: why.unwrap_or_else(|problem| unexplained(&problem)),
-        charts: Chart::pair(&console.history.samples(Some(queue.id))),
+        charts: Chart::pair(visit, Some(queue.id)),
         links: visit.list::<LinkPage>(&url("/links", &[("queue", &name)])).await?,
         messages,
     };

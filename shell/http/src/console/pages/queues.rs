@@ -1,45 +1,43 @@
-//! The list of queues. The shards search and sort it.
+//! The list of queues.
 
-use super::table::{ROWS, Table};
-use crate::console::format::{Number, amount};
+use super::table::Table;
+use crate::console::format::Number;
 use crate::console::layout::Page;
+use crate::console::meters;
+use crate::console::snapshot::{QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use packhorse_broker::{QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
 
 #[derive(Template)]
 #[template(path = "queues.html")]
 struct Queues<'a> {
     visit: &'a Visit,
     table: Table<'a>,
-    queues: Vec<SurveyedQueue>,
-}
-
-impl Queues<'_> {
-    fn rates(&self, queue: &SurveyedQueue) -> [String; 2] {
-        let (incoming, outgoing) = self.visit.console.history.rates(queue.id).unzip();
-        [incoming, outgoing].map(amount)
-    }
+    snapshot: &'a Snapshot,
+    queues: Vec<&'a QueueRow>,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let mut table = Table::new(visit);
-    let order = match table.sort {
-        "state" => QueueOrder::Attention,
-        "depth" => QueueOrder::Depth,
-        "ready" => QueueOrder::Ready,
-        "unacknowledged" => QueueOrder::Unacknowledged,
-        "consumers" => QueueOrder::Consumers,
-        "size" => QueueOrder::Bytes,
-        "age" => QueueOrder::Age,
-        _ if visit.query.get("sort").is_empty() => QueueOrder::BlockedFirst,
-        _ => QueueOrder::Name,
+    let (mut table, snapshot) = (Table::new(visit), visit.console.snapshots.get(visit).await?);
+    let symptom = visit.query.get("symptom");
+    let is_listed =
+        |queue: &&QueueRow| (symptom.is_empty() || queue.symptom == Some(symptom)) && table.matches(&[&queue.name]);
+    let listed = snapshot.queues.iter().filter(is_listed).collect();
+    // Chosen once, because there may be very many rows.
+    let figure: fn(&QueueRow) -> u64 = match table.sort {
+        "" => |queue| queue.figures.counters.blocked_producers.min(1),
+        "state" => |queue| queue.harm << 48 | queue.figures.oldest_age_ms,
+        "depth" => |queue| queue.figures.counters.depth,
+        "ready" => |queue| queue.figures.counters.ready,
+        "unacknowledged" => |queue| queue.figures.counters.acquired,
+        "consumers" => |queue| queue.figures.counters.consumers,
+        "size" => |queue| queue.figures.counters.bytes,
+        "age" => |queue| queue.figures.oldest_age_ms,
+        "in" => |queue| meters::rank(queue.rates, "in"),
+        "out" => |queue| meters::rank(queue.rates, "out"),
+        _ => |_| 0,
     };
-    let mut query = SurveyQuery::new(QueueFilter::Containing(table.search.clone()), order, table.skip + ROWS);
-    query.reverse = table.reverse;
-    query.hides_temporary = !visit.is_admin;
-    let survey = visit.survey(query, table.skip).await?;
-    table.total = survey.matching;
-    Ok(Page::new("Queues", &Queues { visit, table, queues: survey.queues }))
+    let queues = table.sorted_page(listed, |queue, _| figure(queue));
+    Ok(Page::new("Queues", &Queues { visit, table, snapshot: &snapshot, queues }))
 }

@@ -2,14 +2,15 @@
 
 use crate::console::form::url;
 use crate::console::visit::Visit;
+use packhorse_api::filter::NameFilter;
+use std::cmp::Reverse;
 
 pub(super) const ROWS: usize = 100;
 
 pub(super) struct Table<'a> {
     visit: &'a Visit,
-    /// In lowercase.
-    pub(super) search: String,
-    /// The column. `name` ascends and the others descend, unless `reverse` is set.
+    filter: NameFilter,
+    /// The column, or nothing for the order of urgency. `name` ascends and the others descend, unless `reverse` is set.
     pub(super) sort: &'a str,
     pub(super) reverse: bool,
     pub(super) skip: usize,
@@ -22,8 +23,8 @@ impl Table<'_> {
         let query = &visit.query;
         Table {
             visit,
-            search: query.get("search").trim().to_lowercase(),
-            sort: Some(query.get("sort")).filter(|sort| !sort.is_empty()).unwrap_or("name"),
+            filter: NameFilter::new(query.get("search")),
+            sort: query.get("sort"),
             reverse: !query.get("reverse").is_empty(),
             skip: query.get("after").parse::<u32>().unwrap_or(0) as usize,
             total: 0,
@@ -31,7 +32,7 @@ impl Table<'_> {
     }
 
     pub(super) fn matches(&self, texts: &[&str]) -> bool {
-        texts.iter().any(|text| text.to_lowercase().contains(&self.search))
+        texts.iter().any(|text| self.filter.matches(text))
     }
 
     /// Returns this page of the sorted rows.
@@ -43,6 +44,27 @@ impl Table<'_> {
         rows.into_iter().skip(self.skip).take(ROWS).collect()
     }
 
+    /// Returns this page of rows that are in name order. `figure` gives the value of a row in a column.
+    pub(super) fn sorted_page<T>(&mut self, rows: Vec<T>, figure: impl Fn(&T, &str) -> u64) -> Vec<T> {
+        let positions = self.positions(rows.iter().map(|row| figure(row, self.sort)).collect());
+        let mut rows = Vec::from_iter(rows.into_iter().map(Some));
+        positions.into_iter().filter_map(|at| rows[at].take()).collect()
+    }
+
+    /// Sorts only as many rows as lead up to this page.
+    fn positions(&mut self, figures: Vec<u64>) -> Vec<usize> {
+        self.total = figures.len() as u64;
+        let flip = if self.reverse { u64::MAX } else { 0 };
+        let mut keys =
+            Vec::from_iter(figures.into_iter().zip(0..).map(|(figure, at)| (Reverse(figure ^ flip), at ^ flip)));
+        if keys.len() > self.skip + ROWS {
+            keys.select_nth_unstable(self.skip + ROWS);
+            keys.truncate(self.skip + ROWS);
+        }
+        keys.sort_unstable();
+        keys.into_iter().skip(self.skip).map(|(_, at): (_, u64)| (at ^ flip) as usize).collect()
+    }
+
     /// Returns the `after` value of the next page.
     pub(super) fn next(&self) -> Option<String> {
         Some(self.skip + ROWS).filter(|next| (*next as u64) < self.total).map(|next| next.to_string())
@@ -50,7 +72,10 @@ impl Table<'_> {
 
     pub(super) fn sort_url(&self, column: &str) -> String {
         let reverse = if self.sort == column && !self.reverse { "1" } else { "" };
-        url(self.visit.uri.path(), &[("search", &self.search), ("sort", column), ("reverse", reverse)])
+        url(
+            &self.visit.query.forward(self.visit.uri.path(), &["name", "id", "search", "symptom"]),
+            &[("sort", column), ("reverse", reverse)],
+        )
     }
 
     /// Returns the column's `aria-sort`.

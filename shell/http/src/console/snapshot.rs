@@ -1,0 +1,131 @@
+//! The statistics of all queues, which the overview and the list of queues share.
+//!
+//! Collecting them visits every queue. They are reused for a time that grows with the number of queues, so open pages
+//! take a constant share of the broker's time.
+
+use super::meters::{Meters, Rates};
+use super::nodes::NodeNotes;
+use super::visit::Visit;
+use crate::api::gathered;
+use crate::problem::Problem;
+use axum::http::Method;
+use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
+use packhorse_model::{QueueId, QueueKind};
+use serde_json::Value;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// With fewer queues, every page collects its own.
+const SHARED_FROM: usize = 500;
+const REUSE_PER_QUEUE: Duration = Duration::from_micros(1500);
+const MAX_REUSE: Duration = Duration::from_secs(30);
+const MAX_SNAPSHOTS: usize = 4;
+
+/// The symptom of a durable subscription whose subscriber is away, which is what such a subscription is for.
+pub(super) const OFFLINE: &str = "offline subscriber";
+/// From the least harmful symptom to the most harmful.
+const SYMPTOMS: [&str; 9] =
+    [OFFLINE, "paused", "backlog", "no consumer", "unacknowledged", "in doubt", "full", "damaged", "producers blocked"];
+
+pub(super) struct QueueRow {
+    pub(super) id: QueueId,
+    pub(super) name: String,
+    /// The sums over all nodes.
+    pub(super) figures: QueueFigures,
+    /// The depth on each node of a cluster.
+    pub(super) shares: Option<String>,
+    /// On this node.
+    pub(super) rates: Rates,
+    pub(super) symptom: Option<&'static str>,
+    /// 0 without a symptom.
+    pub(super) harm: u64,
+}
+
+impl QueueRow {
+    pub(super) fn new(id: QueueId, name: String, figures: QueueFigures) -> QueueRow {
+        let is_subscription = id.kind() == QueueKind::Subscription;
+        let symptom = figures.symptom().map(|it| if is_subscription && it == "no consumer" { OFFLINE } else { it });
+        let harm = symptom.map_or(0, |it| 1 + SYMPTOMS.iter().take_while(|known| **known != it).count() as u64);
+        QueueRow { id, name, figures, shares: None, rates: None, symptom, harm }
+    }
+
+    pub(super) fn tone(&self) -> &'static str {
+        match self.symptom {
+            None | Some(OFFLINE) => "",
+            Some("damaged" | "producers blocked") => "bad",
+            Some(_) => "warn",
+        }
+    }
+}
+
+pub(super) struct Snapshot {
+    at: Instant,
+    /// Other nodes check the user, and a viewer sees no temporary names. So each user has a snapshot.
+    user: (String, bool),
+    notes: NodeNotes,
+    /// In name order.
+    pub(super) queues: Vec<QueueRow>,
+    /// Of this node.
+    pub(super) totals: Counters,
+    pub(super) dead_letters: u64,
+    pub(super) status: ShardReport,
+    /// The status of the cluster, or null.
+    pub(super) cluster: Value,
+}
+
+impl Snapshot {
+    fn is_current(&self) -> bool {
+        self.queues.len() >= SHARED_FROM
+            && self.at.elapsed() < MAX_REUSE.min(REUSE_PER_QUEUE * self.queues.len() as u32)
+    }
+
+    /// Returns its age in seconds, if that is more than a reader would assume.
+    pub(super) fn notable_age(&self) -> Option<u64> {
+        Some(self.at.elapsed().as_secs()).filter(|seconds| *seconds > 2)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Snapshots {
+    recent: Mutex<Vec<Arc<Snapshot>>>,
+    pub(super) meters: Meters<u64>,
+}
+
+impl Snapshots {
+    fn current(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Snapshot>>> {
+        let mut recent = self.recent.lock().expect("a panic ends the process");
+        recent.retain(|snapshot| snapshot.is_current());
+        recent
+    }
+
+    /// Frees what no page uses any more.
+    pub(super) fn expire(&self) {
+        drop(self.current());
+        self.meters.expire();
+    }
+
+    /// Makes the next page show the result of an action.
+    pub(super) fn clear(&self) {
+        self.current().clear();
+    }
+
+    pub(super) async fn get(&self, visit: &Visit) -> Result<Arc<Snapshot>, Problem> {
+        let user = (visit.principal.name().to_owned(), visit.is_admin);
+        if let Some(snapshot) = self.current().iter().find(|snapshot| snapshot.user == user) {
+            *visit.notes() = snapshot.notes.clone();
+            return Ok(Arc::clone(snapshot));
+        }
+        let (queues, survey) = visit.survey(QueueFilter::Containing(String::new())).await?;
+        let (totals, dead_letters) = (survey.all.counters, survey.dead_letters);
+        let (status, mut cluster) = (gathered(&visit.console.app).await?, Value::Null);
+        if visit.is_cluster() {
+            cluster = visit.call(Method::GET, "/status", &Value::Null).await?;
+        }
+        let (at, notes) = (Instant::now(), visit.notes().clone());
+        let snapshot = Arc::new(Snapshot { at, user, notes, queues, totals, dead_letters, status, cluster });
+        let mut recent = self.current();
+        recent.insert(0, Arc::clone(&snapshot));
+        recent.truncate(MAX_SNAPSHOTS);
+        Ok(snapshot)
+    }
+}
