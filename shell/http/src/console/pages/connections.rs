@@ -3,19 +3,21 @@
 use super::table::Table;
 use crate::console::client::List;
 use crate::console::form::{encode, url};
-use crate::console::format::Number;
+use crate::console::format::{Number, amounts};
 use crate::console::layout::Page;
+use crate::console::meters::{self, Rates};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
-use packhorse_model::sort_by_key;
+use packhorse_model::sort_by;
+use std::time::Instant;
 
 #[derive(Template)]
 #[template(path = "connections.html")]
 struct Connections<'a> {
     visit: &'a Visit,
-    connections: Vec<Connection>,
+    connections: Vec<(Connection, Rates)>,
     table: Table<'a>,
 }
 
@@ -24,21 +26,46 @@ struct Connections<'a> {
 struct Detail<'a> {
     visit: &'a Visit,
     connection: Connection,
+    rates: [String; 2],
     links: List<Link>,
+    table: Table<'a>,
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut all = visit.list_all::<ConnectionPage>("/connections?limit=1000").await?;
-    all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user]));
-    sort_by_key(&mut all, |one| !one.blocked.blocked);
-    Ok(Page::new("Connections", &Connections { visit, connections: table.page(all), table }))
+    all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user, &one.protocol]));
+    if table.sort == "name" {
+        sort_by(&mut all, |a, b| a.client.container.cmp(&b.client.container));
+    }
+    let rates = Vec::from_iter(all.iter().map(|one| rates(visit, one)));
+    let connections = table.sorted_page(all.into_iter().zip(rates).collect(), |(one, rates), column| match column {
+        "" => one.blocked.blocked.into(),
+        "links" => one.links,
+        "age" => one.age_ms,
+        _ => meters::rank(*rates, column),
+    });
+    Ok(Page::new("Connections", &Connections { visit, connections, table }))
+}
+
+fn rates(visit: &Visit, of: &Connection) -> Rates {
+    visit.console.connection_meters.read(of.id.clone(), [of.published_total, of.delivered_total], Instant::now())
+}
+
+/// Returns a page of the links that a filter of the API selects.
+pub(super) async fn links(visit: &Visit, table: &mut Table<'_>, filter: (&str, &str)) -> Result<List<Link>, Problem> {
+    let all = visit.list_all::<LinkPage>(&url("/links?limit=1000", &[filter])).await?;
+    let items = table.sorted_page(all, |link, column| match column {
+        "credit" => link.credit,
+        "unacknowledged" => link.unsettled,
+        _ => link.blocked.blocked.into(),
+    });
+    Ok(List { items, next: table.next() })
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let id = visit.query.get("id");
+    let (id, mut table) = (visit.query.get("id"), Table::new(visit));
     let connection = visit.get(&format!("/connections/{}", encode(id))).await?;
-    let links =
-        visit.list::<LinkPage>(&url("/links", &[("connection", id), ("after", visit.query.get("after"))])).await?;
-    Ok(Page::new(&format!("Connection {id}"), &Detail { visit, connection, links }))
+    let (rates, links) = (amounts(&rates(visit, &connection)), links(visit, &mut table, ("connection", id)).await?);
+    Ok(Page::new(&format!("Connection {id}"), &Detail { visit, connection, rates, links, table }))
 }

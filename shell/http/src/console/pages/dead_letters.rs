@@ -40,6 +40,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         let groups = visit.list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue))).await?;
         reasons.extend(by_reason(&queue, groups));
     }
+    for reason in &mut reasons {
+        if table.sort == "age" {
+            sort_by_key(&mut reason.origins, |group| Reverse(group.oldest_age_ms));
+        }
+        if table.reverse {
+            reason.origins.reverse();
+        }
+    }
     sort_by_key(&mut reasons, |reason| Reverse(reason.messages));
     Ok(Page::new("Dead letters", &DeadLetters { visit, table, reasons }))
 }

@@ -82,10 +82,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     sort_by_key(&mut lanes, |lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
     let matching = lanes.iter().filter(|lane| table.matches(&[&lane.queue, &lane.peer])).collect();
-    Ok(Page::new(
-        "Network",
-        &Network { visit, cluster: &cluster, elsewhere, neighbors, lanes: table.page(matching), table },
-    ))
+    let lanes = table.sorted_page(matching, |Lane { progress, .. }: &&Lane, column| match column {
+        "backlog" => progress.backlog,
+        "moving" => progress.moving,
+        "sent" => progress.confirmed_total,
+        "received" => progress.received_total,
+        _ => 0,
+    });
+    Ok(Page::new("Network", &Network { visit, cluster: &cluster, elsewhere, neighbors, lanes, table }))
 }
 
 fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane]) -> Vec<Neighbor<'a>> {

@@ -1,6 +1,7 @@
 //! One queue: why it is stuck, its statistics, its links and its messages.
 
 use super::message::FILTERS;
+use super::table::Table;
 use crate::console::chart::Chart;
 use crate::console::client::List;
 use crate::console::form::{encode, url};
@@ -11,7 +12,7 @@ use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
 use askama::Template;
-use packhorse_api::clients::{Link, LinkPage};
+use packhorse_api::clients::Link;
 use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
 use packhorse_api::nodes::{NodePart, parts};
 use packhorse_api::{Response, queues};
@@ -49,6 +50,7 @@ struct Queue<'a> {
     why: Explanation,
     charts: [Chart; 2],
     links: List<Link>,
+    table: Table<'a>,
     /// An invalid selector fails only this part. A refresh omits it, so that searches are not repeated.
     messages: Option<Result<List<Message>, Problem>>,
 }
@@ -78,6 +80,9 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
         if visit.is_refresh { None } else { Some(unless_unavailable(node, visit.list::<MessagePage>(&browse)).await) }
     });
+    // The parameter `after` pages the messages.
+    let mut table = Table::new(visit);
+    table.skip = 0;
     let page = Queue {
         visit,
         queue,
@@ -86,7 +91,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         nodes: parts(&json),
         why: why.unwrap_or_else(|problem| unexplained(&problem)),
         charts: Chart::pair(visit, Some(queue.id)),
-        links: visit.list::<LinkPage>(&url("/links", &[("queue", &name)])).await?,
+        links: super::connections::links(visit, &mut table, ("queue", &name)).await?,
+        table,
         messages,
     };
     Ok(Page::new(&name, &page))
