@@ -20,7 +20,7 @@ use axum::body::Body;
 use axum::extract::Path;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
-use input::{Input, Kind};
+use input::{FLAG, Input, Kind};
 use packhorse_api::Response as _;
 use packhorse_api::config::Reloaded;
 use packhorse_api::messages::Enqueued;
@@ -65,12 +65,14 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
     let mut action = match name {
         "create-queue" => queues::create(form),
         "limit-queue" => queues::limit(visit).await?,
+        "configure-queue" => queues::configure(visit).await?,
         "pause-queue" => queues::pause(query),
         "resume-queue" => queues::resume(query),
         "purge-queue" => queues::purge(visit).await?,
         "delete-queue" => queues::delete(visit).await?,
         "create-topic" => queues::create_topic(form),
         "delete-topic" => queues::delete_topic(query),
+        "create-subscription" => queues::create_subscription(query),
         "delete-subscription" => queues::delete_subscription(query),
         "create-vhost" => routing::create_vhost(form),
         "delete-vhost" => routing::delete_vhost(query),
@@ -78,6 +80,10 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "delete-exchange" => routing::delete_exchange(query),
         "bind" => routing::bind(query),
         "unbind" => routing::unbind(query),
+        "create-forward" => routing::create_forward(form),
+        "delete-forward" => routing::delete_forward(query),
+        "create-bridge" => routing::create_bridge(form),
+        "delete-bridge" => routing::delete_bridge(query),
         "send" => messages::send(query),
         "retry-message" => messages::edit_and_retry(visit).await?,
         "retry-messages" => messages::retry(query),
@@ -138,6 +144,10 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
 }
 
 impl Action {
+    fn has_advanced(&self) -> bool {
+        self.inputs.iter().any(|input| input.advanced)
+    }
+
     async fn submit(&self, visit: &Visit, form: &Fields) -> Result<Value, Problem> {
         let mut body = self.body.clone();
         for input in self.inputs.iter().filter(|input| input.name != scope::FIELD) {

@@ -15,6 +15,7 @@ const SECTIONS: &[(&str, &str, &[&str])] = &[
     ("Queues", "/console/queues", &["/console/queue", "/console/message"]),
     ("Topics", "/console/topics", &["/console/topic"]),
     ("Exchanges", "/console/exchanges", &["/console/exchange"]),
+    ("Forwarding", "/console/forwards", &[]),
     ("Dead letters", "/console/dead-letters", &[]),
     ("Transactions", "/console/transactions", &[]),
     ("Network", "/console/network", &[]),

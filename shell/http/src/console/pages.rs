@@ -3,6 +3,7 @@
 mod connections;
 mod dead_letters;
 mod exchanges;
+mod forwards;
 pub(super) mod message;
 mod network;
 mod operations;
@@ -37,6 +38,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/console/topic", page!(topics::show))
         .route("/console/exchanges", page!(exchanges::list))
         .route("/console/exchange", page!(exchanges::show))
+        .route("/console/forwards", page!(forwards::page))
         .route("/console/dead-letters", page!(dead_letters::page))
         .route("/console/transactions", page!(transactions::page))
         .route("/console/network", page!(network::page))

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 pub(super) enum Kind {
     /// The action puts the text into its URL.
     Parameter,
+    /// An emptied field means null, and so does an empty choice.
     Text,
     Password,
     Choice(&'static [&'static str]),
@@ -17,6 +18,12 @@ pub(super) enum Kind {
     Count,
     /// Like `Count`, with units.
     Size,
+    /// Milliseconds, with units.
+    Duration,
+    /// One item per line.
+    List,
+    /// The content of a file, which the action sends as it is.
+    Document,
     /// A JSON object, or `name=value` lines.
     Properties,
     TextBody,
@@ -26,22 +33,30 @@ pub(super) enum Kind {
     JsonBody,
 }
 
+pub(super) const FLAG: Kind = Kind::Choice(&["no", "yes"]);
+
 pub(super) struct Input {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) kind: Kind,
     pub(super) hint: &'static str,
     pub(super) required: bool,
+    /// It is among the options that the form folds away.
+    pub(super) advanced: bool,
     pub(super) value: String,
 }
 
 impl Input {
     pub(super) fn new(name: &'static str, label: &'static str, kind: Kind) -> Input {
-        Input { name, label, kind, hint: "", required: false, value: String::new() }
+        Input { name, label, kind, hint: "", required: false, advanced: false, value: String::new() }
     }
 
     pub(super) fn required(self) -> Input {
         Input { required: true, ..self }
+    }
+
+    pub(super) fn advanced(self) -> Input {
+        Input { advanced: true, ..self }
     }
 
     pub(super) fn hint(self, hint: &'static str) -> Input {
@@ -61,10 +76,14 @@ impl Input {
         let word = text.trim();
         Ok(Some(match self.kind {
             _ if self.required && word.is_empty() => return Err("not be empty".into()),
-            Kind::Parameter => return Ok(None),
+            Kind::Parameter | Kind::Document => return Ok(None),
+            Kind::Text | Kind::Choice(_) | Kind::Count | Kind::Size | Kind::Duration if word.is_empty() => Value::Null,
+            Kind::Duration => {
+                crate::values::parse_millis(word).map_err(|_| format!("be a time such as 30s, got {word:?}"))?.into()
+            }
+            Kind::List => word.lines().map(str::trim).filter(|line| !line.is_empty()).collect(),
             Kind::Text | Kind::Choice(_) => word.into(),
             Kind::Password | Kind::TextBody => text.into(),
-            Kind::Count | Kind::Size if word.is_empty() => Value::Null,
             Kind::Count => word
                 .replace([',', '_', ' '], "")
                 .parse::<u64>()

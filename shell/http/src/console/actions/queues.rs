@@ -1,12 +1,19 @@
 //! Actions on queues, topics and subscriptions.
 
-use super::{Action, Input, Kind};
+use super::{Action, FLAG, Input, Kind};
 use crate::console::form::{Fields, encode, url};
 use crate::console::format::{Json, Number};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
+use packhorse_api::field;
 use packhorse_api::queues::{Counts, Queue};
+use packhorse_api::settings::{AddressSettings, Settings};
+use packhorse_api::topics::SubscriptionArguments;
+use packhorse_model::{PolicySetting, SettingKind};
+
+const SETTINGS_HINT: &str =
+    "An empty setting follows the address patterns or the default. Sizes and times take units, as in 500 MiB or 30s.";
 
 /// Begins an action on the queue that the query names. `path` is relative to the queue.
 pub(super) fn on_queue(query: &Fields, method: Method, path: &str) -> Action {
@@ -18,11 +25,44 @@ async fn current(visit: &Visit) -> Result<Queue, Problem> {
     visit.get(&format!("/queues/{}", encode(visit.query.get("name")))).await
 }
 
+fn name() -> Input {
+    Input::new("name", "Name", Kind::Parameter).required()
+}
+
+/// Returns a field for each setting of a queue. Those that are neither common nor set are folded away.
+fn settings(own: &Settings) -> impl Iterator<Item = Input> {
+    const COMMON: [&str; 6] = ["max_messages", "max_bytes", "full", "max_deliveries", "dead_letter", "ttl_ms"];
+    PolicySetting::ALL.iter().map(|setting| {
+        let kind = match setting.kind {
+            SettingKind::Flag => Kind::Choice(&["", "true", "false"]),
+            SettingKind::Overflow => Kind::Choice(&["", "block", "reject", "drop-oldest"]),
+            _ => Kind::Text,
+        };
+        let value = own.0.get(setting.name).unwrap_or_default().plain();
+        let advanced = value.is_empty() && !COMMON.contains(&setting.name);
+        Input { advanced, ..Input::new(setting.name, setting.name, kind).hint(setting.help).value(value) }
+    })
+}
+
+pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
+    let AddressSettings { name, own, .. } =
+        visit.get(&format!("/addresses/{}", encode(visit.query.get("name")))).await?;
+    Ok(Action {
+        title: format!("Change the settings of {name}"),
+        consequence: SETTINGS_HINT.into(),
+        button: "Save",
+        inputs: settings(&own).collect(),
+        done: "Settings changed",
+        ..on_queue(&visit.query, Method::PATCH, "")
+    })
+}
+
 pub(super) fn create(form: &Fields) -> Action {
     Action {
         title: "Create a queue".into(),
+        consequence: SETTINGS_HINT.into(),
         button: "Create",
-        inputs: vec![Input::new("name", "Name", Kind::Parameter).required()],
+        inputs: [name()].into_iter().chain(settings(&Settings::default())).collect(),
         request: (Method::PUT, format!("/queues/{}", encode(form.get("name").trim()))),
         done: "The queue is ready",
         back: url("/console/queues", &[("search", form.get("name").trim())]),
@@ -97,10 +137,12 @@ pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
 pub(super) fn create_topic(form: &Fields) -> Action {
     Action {
         title: "Create a topic".into(),
+        button: "Create",
+        inputs: vec![name()],
         request: (Method::PUT, format!("/topics/{}", encode(form.get("name").trim()))),
         done: "The topic is ready",
         back: url("/console/topics", &[("search", form.get("name").trim())]),
-        ..create(form)
+        ..Action::default()
     }
 }
 
@@ -113,6 +155,30 @@ pub(super) fn delete_topic(query: &Fields) -> Action {
         request: (Method::DELETE, format!("/topics/{}?force", encode(query.get("name")))),
         done: "Topic deleted",
         back: "/console/topics".into(),
+        ..Action::default()
+    }
+}
+
+pub(super) fn create_subscription(query: &Fields) -> Action {
+    Action {
+        title: "Create a durable subscription".into(),
+        consequence: "It collects the topic's messages from now on, also while it has no consumer.".into(),
+        button: "Create",
+        inputs: vec![
+            Input::new(field!(SubscriptionArguments.topic), "Topic", Kind::Text)
+                .required()
+                .value(query.get("name"))
+                .hint("A name, or a pattern such as prices.#"),
+            Input::new(field!(SubscriptionArguments.name), "Name", Kind::Text).required(),
+            Input::new(field!(SubscriptionArguments.client_id), "Client ID", Kind::Text)
+                .hint("Empty to share it among the clients that set none."),
+            Input::new(field!(SubscriptionArguments.selector), "Selector", Kind::Text),
+            Input::new(field!(SubscriptionArguments.shared), "Shared", Kind::Choice(&["", "no", "yes"])).advanced(),
+            Input::new(field!(SubscriptionArguments.no_local), "Skip the client's own messages", FLAG).advanced(),
+        ],
+        request: (Method::POST, "/subscriptions".into()),
+        done: "Subscription created",
+        back: query.forward("/console/topic", &["name"]),
         ..Action::default()
     }
 }

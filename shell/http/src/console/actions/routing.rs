@@ -1,12 +1,11 @@
-//! Actions on virtual hosts, exchanges and bindings.
+//! Actions on virtual hosts, exchanges, bindings, forwarding rules and bridges.
 
-use super::{Action, Input, Kind};
+use super::{Action, FLAG, Input, Kind};
 use crate::console::form::{Fields, encode};
 use axum::http::Method;
 use packhorse_api::field;
-use packhorse_api::routing::{Binding, ExchangeArguments, VhostArguments};
-
-const FLAG: Kind = Kind::Choice(&["no", "yes"]);
+use packhorse_api::network::BridgeArguments;
+use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 
 fn create(what: &str, list: &str, form: &Fields, inputs: impl IntoIterator<Item = Input>) -> Action {
     Action {
@@ -52,6 +51,9 @@ pub(super) fn create_exchange(form: &Fields) -> Action {
             .hint("Gets what matches no binding."),
         Input::new(field!(ExchangeArguments.delayed), "Delayed", FLAG).hint("Honors the header x-delay."),
         Input::new(field!(ExchangeArguments.internal), "Internal", FLAG).hint("Only other exchanges can reach it."),
+        Input::new(field!(ExchangeArguments.auto_delete), "Auto-delete", FLAG).hint("Ends with its last binding."),
+        Input::new(field!(ExchangeArguments.durable), "Durable", Kind::Choice(&["yes", "no"]))
+            .hint("What clients must declare. Every exchange is stored."),
     ];
     Action { done: "Exchange created", ..create("an exchange", "/exchanges", form, inputs) }
 }
@@ -99,4 +101,67 @@ pub(super) fn unbind(query: &Fields) -> Action {
         done: "Binding removed",
         ..on_binding(query, "unbind")
     }
+}
+
+pub(super) fn create_forward(form: &Fields) -> Action {
+    let inputs = [
+        Input::new(field!(ForwardArguments.from), "From", Kind::Text)
+            .required()
+            .hint("A queue, or topic://NAME. It may have wildcards."),
+        Input::new(field!(ForwardArguments.to), "To", Kind::List).required().hint("One queue or topic per line."),
+        Input::new(field!(ForwardArguments.selector), "Selector", Kind::Text).hint("Empty for all messages."),
+        Input::new(field!(ForwardArguments.redirect), "Redirect", FLAG).hint("With no, the source keeps a copy."),
+    ];
+    Action {
+        consequence: "It replaces a rule of the same name.".into(),
+        done: "Rule saved",
+        back: "/console/forwards".into(),
+        ..create("a forwarding rule", "/forwards", form, inputs)
+    }
+}
+
+pub(super) fn delete_forward(query: &Fields) -> Action {
+    let action = delete("forwarding rule", "/forwards", query, "Messages that it has forwarded stay where they are.");
+    Action { done: "Rule deleted", back: "/console/forwards".into(), ..action }
+}
+
+pub(super) fn create_bridge(form: &Fields) -> Action {
+    const FILE: &str = "A PEM file on the broker's machine.";
+    let common = [
+        Input::new(field!(BridgeArguments.peer), "Peer", Kind::Text)
+            .required()
+            .hint("amqp://HOST:PORT or amqps://HOST:PORT"),
+        Input::new(field!(BridgeArguments.include), "Include", Kind::List)
+            .required()
+            .hint("One queue or pattern per line."),
+        Input::new(field!(BridgeArguments.direction), "Direction", Kind::Choice(&["push", "pull", "both"])),
+        Input::new(field!(BridgeArguments.mode), "Mode", Kind::Choice(&["static", "dynamic"]))
+            .hint("A dynamic bridge moves messages only to consumers."),
+        Input::new(field!(BridgeArguments.user), "User", Kind::Text),
+        Input::new(field!(BridgeArguments.password), "Password", Kind::Password),
+    ];
+    let advanced = [
+        Input::new(field!(BridgeArguments.exclude), "Exclude", Kind::List),
+        Input::new(field!(BridgeArguments.protocol), "Protocol", Kind::Choice(&["auto", "lanes", "amqp"])),
+        Input::new(field!(BridgeArguments.max_hops), "Maximum hops", Kind::Count),
+        Input::new(field!(BridgeArguments.window), "Window", Kind::Count).hint("Unconfirmed messages per queue."),
+        Input::new(field!(BridgeArguments.prefer_local), "Prefer local consumers", Kind::Choice(&["", "no", "yes"])),
+        Input::new(field!(BridgeArguments.ca_file), "Trusted authorities", Kind::Text).hint(FILE),
+        Input::new(field!(BridgeArguments.cert_file), "Client certificate", Kind::Text).hint(FILE),
+        Input::new(field!(BridgeArguments.key_file), "Client key", Kind::Text).hint(FILE),
+        Input::new(field!(BridgeArguments.address_prefix), "Address prefix", Kind::Text).hint("For a plain AMQP peer."),
+        Input::new(field!(BridgeArguments.hostname), "Host name in the open frame", Kind::Text),
+        Input::new(field!(BridgeArguments.enabled), "Enabled", Kind::Choice(&["yes", "no"])),
+    ];
+    Action {
+        consequence: "It replaces a bridge of the same name.".into(),
+        done: "Bridge saved",
+        back: "/console/network".into(),
+        ..create("a bridge", "/bridges", form, common.into_iter().chain(advanced.map(Input::advanced)))
+    }
+}
+
+pub(super) fn delete_bridge(query: &Fields) -> Action {
+    let action = delete("bridge", "/bridges", query, "Messages that have not left stay in their queues.");
+    Action { done: "Bridge deleted", back: "/console/network".into(), ..action }
 }

@@ -1,0 +1,22 @@
+//! Forwarding rules.
+
+use super::table::Table;
+use crate::console::layout::Page;
+use crate::console::visit::Visit;
+use crate::problem::Problem;
+use askama::Template;
+use packhorse_api::routing::{Forward, ForwardPage};
+
+#[derive(Template)]
+#[template(path = "forwards.html")]
+struct Forwards<'a> {
+    visit: &'a Visit,
+    rules: Vec<Forward>,
+    table: Table<'a>,
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
+    let (mut table, mut rules) = (Table::new(visit), visit.list_all::<ForwardPage>("/forwards?limit=1000").await?);
+    rules.retain(|rule| table.matches(&[&rule.name, &rule.from]) || rule.to.iter().any(|to| table.matches(&[to])));
+    Ok(Page::new("Forwarding", &Forwards { visit, rules: table.page(rules), table }))
+}
