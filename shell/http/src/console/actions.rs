@@ -5,6 +5,7 @@ mod edit;
 mod input;
 mod messages;
 mod queues;
+mod rights;
 mod routing;
 mod scope;
 mod users;
@@ -26,6 +27,7 @@ use packhorse_api::config::Reloaded;
 use packhorse_api::messages::Enqueued;
 use packhorse_api::operations::{Operation, OperationState};
 use packhorse_api::queues::Removed;
+use packhorse_api::users::NewToken;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -42,6 +44,8 @@ struct Action {
     button: &'static str,
     destructive: bool,
     inputs: Vec<Input>,
+    /// Empty unless the action is about a user.
+    rights: rights::Grid,
     request: (Method, String),
     /// The inputs are added to this.
     body: Value,
@@ -99,7 +103,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "cancel-operation" => broker::cancel(query),
         "reload" => broker::reload(),
         "add-user" => users::add(visit, form),
-        "edit-user" => users::edit(visit).await?,
+        "edit-user" => users::edit(visit, form).await?,
+        "create-token" => users::create_token(query),
+        "revoke-token" => users::revoke_token(query),
         "remove-user" => users::remove(query),
         _ => return Err(Problem::not_found("unknown-path", format!("there is no action {name:?}"))),
     };
@@ -160,6 +166,9 @@ impl Action {
     }
 
     fn notice(&self, answer: &Value) -> String {
+        if let Ok(NewToken { name, token, .. }) = NewToken::from_json(answer) {
+            return format!("Copy the token {name} now, because it cannot be shown again: {token}");
+        }
         let mut details = Vec::new();
         if let Ok(Operation { messages, skipped, detail, .. }) = Operation::from_json(answer) {
             details.push(messages.of("message"));

@@ -23,7 +23,11 @@ impl Fields {
 
     /// Returns a field's value. A missing field is empty.
     pub(super) fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
+        self.find(name).unwrap_or_default()
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
     }
 
     /// Returns `path` with the named fields as its query.

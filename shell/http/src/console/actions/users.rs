@@ -1,12 +1,13 @@
-//! Actions on users.
+//! Actions on users and their tokens.
 
+use super::rights::Grid;
 use super::{Action, Input, Kind};
 use crate::console::form::{Fields, encode};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
-use packhorse_api::field;
-use packhorse_api::users::{User, UserArguments};
+use packhorse_api::users::{TokenArguments, User, UserArguments};
+use packhorse_api::{field, to_json};
 
 const ROLES: &[&str] = &["user", "viewer", "admin"];
 
@@ -15,9 +16,34 @@ fn on_user(method: Method, name: &str, query: &str) -> Action {
     Action { request, back: "/console/users".into(), ..Action::default() }
 }
 
+/// Adds the fields for the limits and rights of a user, who may be new.
+fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action {
+    let current = user.as_ref().map_or([None; 3], |user| [user.max_connections, user.max_links, user.max_queues]);
+    let limits = [
+        (field!(UserArguments.max_connections), "Connection limit"),
+        (field!(UserArguments.max_links), "Link limit"),
+        (field!(UserArguments.max_queues), "Queue limit"),
+    ];
+    for ((name, label), limit) in limits.into_iter().zip(current) {
+        let value = limit.map(|limit| limit.to_string()).unwrap_or_default();
+        action.inputs.push(Input::new(name, label, Kind::Count).value(value).hint("Empty for none.").advanced());
+    }
+    let is_new = user.is_none();
+    let (stored, typed) =
+        (user.filter(|user| user.role == "user").map(|user| Grid::new(user.permissions)), Grid::read(form));
+    // Default permissions stay the default, which a later grant replaces, unless the grid changes them.
+    let is_default = is_new && typed == Some(Grid::of_new_user());
+    if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
+        action.body =
+            to_json(&UserArguments { permissions: typed.as_ref().map(Grid::permissions), ..UserArguments::default() });
+    }
+    Action { rights: typed.or(stored).unwrap_or_else(Grid::of_new_user), ..action }
+}
+
 pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
     // A first user with another role would lock everyone out of administration.
-    let (roles, consequence) = if visit.console.app.node.access().is_open() {
+    let is_first = visit.console.app.node.access().is_open();
+    let (roles, consequence) = if is_first {
         (
             &["admin"][..],
             "Once a user exists, the console and all clients must log in. Clients without an account are disconnected.",
@@ -25,34 +51,41 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
     } else {
         (ROLES, "A user sends and receives, a viewer can only look, and an admin can change everything.")
     };
-    Action {
+    let password = Input::new(field!(UserArguments.password), "Password", Kind::Password);
+    let action = Action {
         title: "Add a user".into(),
         consequence: consequence.into(),
         button: "Add",
         inputs: vec![
             Input::new("name", "Name", Kind::Parameter).required(),
-            Input::new(field!(UserArguments.password), "Password", Kind::Password).required(),
+            if is_first {
+                password.required()
+            } else {
+                password.hint("Empty for logins by certificate or token only.")
+            },
             Input::new(field!(UserArguments.role), "Role", Kind::Choice(roles)),
         ],
         done: "User added",
         ..on_user(Method::PUT, form.get("name").trim(), "?exists=false")
-    }
+    };
+    if is_first { action } else { with_access(action, None, form) }
 }
 
-pub(super) async fn edit(visit: &Visit) -> Result<Action, Problem> {
+pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
     let name = visit.query.get("name");
     let user: User = visit.get(&format!("/users/{}", encode(name))).await?;
-    Ok(Action {
+    let action = Action {
         title: format!("Edit the user {name}"),
         button: "Save",
         inputs: vec![
-            Input::new(field!(UserArguments.role), "Role", Kind::Choice(ROLES)).value(user.role),
+            Input::new(field!(UserArguments.role), "Role", Kind::Choice(ROLES)).value(&user.role),
             Input::new(field!(UserArguments.password), "New password", Kind::Password)
                 .hint("Empty to keep the password."),
         ],
         done: "User changed",
         ..on_user(Method::PUT, name, "?exists=true")
-    })
+    };
+    Ok(with_access(action, Some(user), form))
 }
 
 pub(super) fn remove(query: &Fields) -> Action {
@@ -63,5 +96,29 @@ pub(super) fn remove(query: &Fields) -> Action {
         destructive: true,
         done: "User removed",
         ..on_user(Method::DELETE, query.get("name"), "")
+    }
+}
+
+pub(super) fn create_token(query: &Fields) -> Action {
+    Action {
+        title: format!("Create a token for {}", query.get("name")),
+        consequence: "A token gives access to the management API with the rights of its user.".into(),
+        button: "Create",
+        inputs: vec![
+            Input::new(field!(TokenArguments.name), "Name", Kind::Text).hint("Empty for a generated one."),
+            Input::new(field!(TokenArguments.ttl_ms), "Lifetime", Kind::Duration)
+                .hint("Such as 30d. Empty for no limit."),
+        ],
+        ..on_user(Method::POST, query.get("name"), "/tokens")
+    }
+}
+
+pub(super) fn revoke_token(query: &Fields) -> Action {
+    Action {
+        title: format!("Revoke the token {} of {}?", query.get("token"), query.get("name")),
+        button: "Revoke",
+        destructive: true,
+        done: "Token revoked",
+        ..on_user(Method::DELETE, query.get("name"), &format!("/tokens/{}", encode(query.get("token"))))
     }
 }

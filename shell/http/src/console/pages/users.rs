@@ -1,6 +1,6 @@
-//! Users with their roles and permissions.
+//! Users with their roles, permissions and tokens.
 
-use crate::console::client::List;
+use super::table::Table;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
@@ -11,10 +11,16 @@ use packhorse_api::users::{User, UserPage};
 #[template(path = "users.html")]
 struct Users<'a> {
     visit: &'a Visit,
-    users: List<User>,
+    users: Vec<User>,
+    table: Table<'a>,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let users = visit.list::<UserPage>(&visit.query.forward("/users", &["after"])).await?;
-    Ok(Page::new("Users", &Users { visit, users }))
+    let (mut table, mut users) = (Table::new(visit), visit.list_all::<UserPage>("/users?limit=1000").await?);
+    users.retain(|user| table.matches(&[&user.name]));
+    Ok(Page::new("Users", &Users { visit, users: table.page(users), table }))
+}
+
+fn date(ms: &i64) -> String {
+    crate::message_date("creation_time", &(*ms).into()).unwrap_or_default()
 }
