@@ -6,6 +6,7 @@
 mod actions;
 mod chart;
 mod client;
+mod downloads;
 pub(crate) mod form;
 mod format;
 mod history;
@@ -82,6 +83,7 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
         .route("/console/login", get(erase(login::show)).post(erase(login::log_in)))
         .route(sso::START, get(erase(sso::start)))
         .route(sso::CALLBACK, get(erase(sso::finish)))
+        .route("/console/body", get(erase(downloads::body)))
         .route("/console/logout", post(erase(login::log_out)))
         .route("/console/actions/{action}", get(erase(actions::ask)).post(erase(actions::perform)));
     for (path, content_type, content) in ASSETS {

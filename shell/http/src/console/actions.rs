@@ -89,6 +89,8 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "create-bridge" => routing::create_bridge(form),
         "delete-bridge" => routing::delete_bridge(query),
         "send" => messages::send(query),
+        "publish-to-topic" => messages::publish_to_topic(query),
+        "publish-to-exchange" => messages::publish_to_exchange(query, form),
         "retry-message" => messages::edit_and_retry(visit).await?,
         "retry-messages" => messages::retry(query),
         "move-messages" => messages::relocate(query),
@@ -109,6 +111,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "remove-user" => users::remove(query),
         _ => return Err(Problem::not_found("unknown-path", format!("there is no action {name:?}"))),
     };
+    if name.ends_with("-messages") && query.get("sequence").is_empty() && form.find("csrf").is_none() {
+        action.consequence.insert_str(0, &messages::count(visit).await?);
+    }
     scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
 }

@@ -5,6 +5,7 @@ use super::visit::Visit;
 use crate::internal::{self, unreadable};
 use crate::problem::Problem;
 use axum::http::{Method, StatusCode};
+use bytes::Bytes;
 use packhorse_api::{Page, Response};
 use serde_json::Value;
 
@@ -23,6 +24,12 @@ impl Visit {
         self.note_nodes(&answer);
         packhorse_api::nodes::widen(&mut answer);
         Ok(answer)
+    }
+
+    /// Sends a TOML document, which may be empty, and returns the response as it is.
+    pub(super) async fn call_raw(&self, method: Method, path: &str, document: &str) -> Result<Bytes, Problem> {
+        let body = ("application/toml", document.into());
+        Ok(internal::call_raw(&self.console.api, (self.peer, &self.principal), method, path, body).await?.1)
     }
 
     pub(super) async fn get<T: Response>(&self, path: &str) -> Result<T, Problem> {

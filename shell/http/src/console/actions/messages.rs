@@ -3,11 +3,13 @@
 use super::queues::on_queue;
 use super::{Action, Input, Kind};
 use crate::console::form::{Fields, encode, url};
+use crate::console::format::Number;
 use crate::console::pages::message::{self, Body, FILTERS};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
-use packhorse_api::messages::{BulkArguments, MessageFields, SequenceNumber};
+use packhorse_api::messages::{BulkArguments, MessageCount, MessageFields, SequenceNumber};
+use packhorse_api::nodes::by_node;
 use packhorse_api::{field, to_json};
 use serde_json::Value;
 
@@ -22,18 +24,61 @@ fn properties() -> Input {
 pub(super) fn send(query: &Fields) -> Action {
     Action {
         title: format!("Send a message to {}", query.get("name")),
+        consequence: "It goes straight into this queue, past forwarding rules and duplicate detection.".into(),
         button: "Send",
         inputs: vec![
             Input::new(field!(MessageFields.body), "Body", Kind::TextBody),
             properties(),
-            Input::new(field!(MessageFields.message_id), "Message ID", Kind::Text),
-            Input::new(field!(MessageFields.content_type), "Content type", Kind::Text),
-            Input::new(field!(MessageFields.priority), "Priority", Kind::Count).hint("0 to 9. The default is 4."),
+            Input::new(field!(MessageFields.reply_to), "Reply to", Kind::Text),
+            Input::new(field!(MessageFields.correlation_id), "Correlation ID", Kind::Text),
+            Input::new(field!(MessageFields.ttl_ms), "Time to live", Kind::Duration).hint("Such as 30s or 2h."),
+            Input::new(field!(MessageFields.delay_ms), "Delay", Kind::Duration).hint("Such as 30s or 2h."),
+            Input::new(field!(MessageFields.group_id), "Group", Kind::Text).advanced(),
+            Input::new(field!(MessageFields.message_id), "Message ID", Kind::Text).advanced(),
+            Input::new(field!(MessageFields.content_type), "Content type", Kind::Text).advanced(),
+            Input::new(field!(MessageFields.priority), "Priority", Kind::Count)
+                .hint("0 to 9. The default is 4.")
+                .advanced(),
         ],
         body: Value::from_iter([(field!(MessageFields.body), "")]),
         done: "Sent",
         ..on_queue(query, Method::POST, "/messages")
     }
+}
+
+fn publish(query: &Fields, address: &str, page: &str) -> Action {
+    Action {
+        title: format!("Publish a message to {}", query.get("name")),
+        consequence: String::new(),
+        button: "Publish",
+        request: (Method::POST, format!("/addresses/{}/messages", encode(address))),
+        done: "Published",
+        back: query.forward(page, &["name"]),
+        ..send(query)
+    }
+}
+
+pub(super) fn publish_to_topic(query: &Fields) -> Action {
+    publish(query, &format!("/topics/{}", encode(query.get("name"))), "/console/topic")
+}
+
+pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
+    let address = format!("/exchanges/{}/{}", encode(query.get("name")), encode(form.get("key")));
+    let mut action = publish(query, &address, "/console/exchange");
+    action.inputs.insert(0, Input::new("key", "Routing key", Kind::Parameter));
+    action
+}
+
+/// Says how many messages the filters of a bulk action select now.
+pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
+    let queue = format!("/queues/{}", encode(visit.query.get("name")));
+    let filters = visit.query.forward("", FILTERS);
+    let (path, figure) =
+        if filters.is_empty() { (queue, "depth") } else { (format!("{queue}/count{filters}"), "messages") };
+    let answer = visit.call(Method::GET, &path, &Value::Null).await?;
+    let least = if answer[field!(MessageCount.partial)] == true { "at least " } else { "" };
+    let shares = if visit.is_cluster() { format!(" ({})", by_node(&answer, figure)) } else { String::new() };
+    Ok(format!("This selects {least}{}{shares}. ", answer[figure].as_u64().unwrap_or(0).of("message")))
 }
 
 pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 pub(crate) const FILTERS: &[&str] = &["state", "search", "selector", "reason", "origin"];
 const HEX_BYTES: usize = 64 << 10;
 
-fn path(visit: &Visit) -> String {
+pub(in crate::console) fn path(visit: &Visit) -> String {
     format!("/queues/{}/messages/{}", encode(visit.query.get("name")), encode(visit.query.get("sequence")))
 }
 
@@ -45,7 +45,7 @@ impl<'a> Body<'a> {
         !(self.value.is_null() || self.value.is_string() || self.value[field!(Binary.base64)] == self.base64)
     }
 
-    fn raw(&self) -> Vec<u8> {
+    pub(crate) fn raw(&self) -> Vec<u8> {
         STANDARD.decode(self.base64).unwrap_or_default()
     }
 

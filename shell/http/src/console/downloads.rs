@@ -1,0 +1,35 @@
+//! Files for the browser to save.
+
+use super::pages::message::{self, Body};
+use super::visit::Visit;
+use crate::problem::Problem;
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use packhorse_api::nodes::split_id;
+
+/// The type is always `application/octet-stream`, so that no body runs as a page.
+fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Response {
+    let disposition = [(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))];
+    content.map_or_else(|problem| visit.respond(Err(problem)), |content| (disposition, content).into_response())
+}
+
+pub(super) async fn body(visit: Visit) -> Response {
+    let number = String::from_iter(visit.query.get("sequence").chars().take_while(char::is_ascii_digit));
+    attachment(&visit, &format!("message-{number}.bin"), read_body(&visit).await)
+}
+
+async fn read_body(visit: &Visit) -> Result<Bytes, Problem> {
+    let Some((_, node)) = split_id(visit.query.get("sequence")) else {
+        return visit.call_raw(Method::GET, &format!("{}/body", message::path(visit)), "").await;
+    };
+    let message = message::get(visit).await?;
+    if message.truncated {
+        let detail = format!(
+            "the message has {} bytes, and the limit between nodes is 1 MiB; use the console of node {node}",
+            message.bytes
+        );
+        return Err(Problem::bad("message-too-large", detail));
+    }
+    Ok(Body::new(&message, &message.content()).raw().into())
+}
