@@ -1,4 +1,4 @@
-// Live updates, the theme switch and the search key. Pages work without this script.
+// Live updates, the theme switch, the file chooser and the search key. Pages work without this script.
 "use strict";
 
 const INTERVAL_MS = 2000;
@@ -86,6 +86,19 @@ function switchTheme() {
   localStorage.setItem("theme", dataset.theme);
 }
 
+/**
+ * Lets a file fill the text area of an import. A `FileReader` also decodes UTF-16.
+ * @returns {void}
+ */
+function enableFileChooser() {
+  const [chooser, text] = [document.getElementById("file"), document.querySelector("textarea")];
+  if (!(chooser instanceof HTMLInputElement && text)) return;
+  const reader = new FileReader();
+  reader.addEventListener("load", () => (text.value = String(reader.result)));
+  chooser.addEventListener("change", () => chooser.files?.[0] && reader.readAsText(chooser.files[0]));
+  chooser.hidden = false;
+}
+
 document.addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
   if (event.key === "/" && search instanceof HTMLElement && !document.activeElement?.matches("input, textarea, select")) {
@@ -96,6 +109,7 @@ document.addEventListener("keydown", (event) => {
 
 document.addEventListener("DOMContentLoaded", () => {
   enable("theme", switchTheme);
+  enableFileChooser();
   const banner = document.getElementById("stale");
   if (!banner || !document.querySelector("[data-live]")) return;
   enable("pause", (button) => {

@@ -84,6 +84,7 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
         .route(sso::START, get(erase(sso::start)))
         .route(sso::CALLBACK, get(erase(sso::finish)))
         .route("/console/body", get(erase(downloads::body)))
+        .route("/console/definitions.toml", get(erase(downloads::definitions)))
         .route("/console/logout", post(erase(login::log_out)))
         .route("/console/actions/{action}", get(erase(actions::ask)).post(erase(actions::perform)));
     for (path, content_type, content) in ASSETS {

@@ -1,6 +1,7 @@
 //! Changes. A `GET` shows what an action would do and asks; only a `POST` with the CSRF token performs it.
 
 mod broker;
+mod definitions;
 mod edit;
 mod input;
 mod messages;
@@ -46,6 +47,7 @@ struct Action {
     inputs: Vec<Input>,
     /// Empty unless the action is about a user.
     rights: rights::Grid,
+    preview: Option<definitions::Preview>,
     request: (Method, String),
     /// The inputs are added to this.
     body: Value,
@@ -103,6 +105,7 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "close-connection" => broker::close("connection", query, form),
         "close-link" => broker::close("link", query, form),
         "cancel-operation" => broker::cancel(query),
+        definitions::IMPORT => definitions::import(),
         "reload" => broker::reload(),
         "add-user" => users::add(visit, form),
         "edit-user" => users::edit(visit, form).await?,
@@ -135,23 +138,30 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     let form = Fields::read(body, FORM_BYTES).await?;
     check_csrf(&visit.csrf, form.get("csrf"))?;
     let mut action = describe(visit, name, &form).await?;
-    let result = action.submit(visit, &form).await;
-    visit.console.snapshots.clear();
-    match result {
-        // A long or failed bulk operation.
-        Ok(answer) if Operation::from_json(&answer).is_ok_and(|operation| operation.state != OperationState::Done) => {
-            Ok(Redirect::to("/console/operations").into_response())
+    let result =
+        if name == definitions::IMPORT { action.import(visit, &form).await } else { action.run(visit, &form).await };
+    let problem = match result {
+        Ok(Outcome::Previewed) => None,
+        Ok(Outcome::Continues) => return Ok(Redirect::to("/console/operations").into_response()),
+        Ok(Outcome::Done(notice)) => {
+            visit.console.snapshots.clear();
+            let notice = visit.console.notices.add(notice);
+            return Ok(Redirect::to(&url(&action.back, &[("notice", &notice)])).into_response());
         }
-        Ok(answer) => {
-            let notice = visit.console.notices.add(action.notice(&answer));
-            Ok(Redirect::to(&url(&action.back, &[("notice", &notice)])).into_response())
-        }
-        Err(problem) => {
-            action.inputs.iter_mut().for_each(|input| input.value = form.get(input.name).into());
-            let page = Page::new(&action.title, &Dialog { visit, action: &action, error: Some(&problem.detail) });
-            Ok(visit.respond(Ok(page.with_status(problem.status))))
-        }
-    }
+        Err(problem) => Some(problem),
+    };
+    action.inputs.iter_mut().for_each(|input| input.value = form.get(input.name).into());
+    let (error, status) = problem.as_ref().map(|problem| (&*problem.detail, problem.status)).unzip();
+    let page = Page::new(&action.title, &Dialog { visit, action: &action, error });
+    Ok(visit.respond(Ok(page.with_status(status.unwrap_or_default()))))
+}
+
+enum Outcome {
+    /// With the notice.
+    Done(String),
+    /// The page of operations shows the progress or the failure.
+    Continues,
+    Previewed,
 }
 
 impl Action {
@@ -159,7 +169,18 @@ impl Action {
         self.inputs.iter().any(|input| input.advanced)
     }
 
-    async fn submit(&self, visit: &Visit, form: &Fields) -> Result<Value, Problem> {
+    async fn import(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
+        Ok(match definitions::submit(visit, form).await? {
+            (true, result) if result.changes.operation.is_some() => Outcome::Continues,
+            (true, result) => Outcome::Done(format!("Definitions imported: {}.", result.summary())),
+            (false, preview) => {
+                (self.button, self.preview) = ("Import", Some(preview));
+                Outcome::Previewed
+            }
+        })
+    }
+
+    async fn run(&self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
         let mut body = self.body.clone();
         for input in self.inputs.iter().filter(|input| input.name != scope::FIELD) {
             let invalid = |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
@@ -167,7 +188,9 @@ impl Action {
                 body[input.name] = value;
             }
         }
-        visit.call(self.request.0.clone(), &self.request.1, &body).await
+        let answer = visit.call(self.request.0.clone(), &self.request.1, &body).await?;
+        let continues = Operation::from_json(&answer).is_ok_and(|operation| operation.state != OperationState::Done);
+        Ok(if continues { Outcome::Continues } else { Outcome::Done(self.notice(&answer)) })
     }
 
     fn notice(&self, answer: &Value) -> String {

@@ -14,6 +14,10 @@ fn attachment(visit: &Visit, name: &str, content: Result<Bytes, Problem>) -> Res
     content.map_or_else(|problem| visit.respond(Err(problem)), |content| (disposition, content).into_response())
 }
 
+pub(super) async fn definitions(visit: Visit) -> Response {
+    attachment(&visit, "definitions.toml", visit.call_raw(Method::GET, "/definitions", "").await)
+}
+
 pub(super) async fn body(visit: Visit) -> Response {
     let number = String::from_iter(visit.query.get("sequence").chars().take_while(char::is_ascii_digit));
     attachment(&visit, &format!("message-{number}.bin"), read_body(&visit).await)

@@ -1,0 +1,53 @@
+//! The import of definitions. A document is applied only after a preview of that very text.
+
+use super::{Action, Input, Kind};
+use crate::console::form::Fields;
+use crate::console::format::Number;
+use crate::console::visit::Visit;
+use crate::internal::unreadable;
+use crate::problem::Problem;
+use axum::http::Method;
+use packhorse_api::definitions::Imported;
+use packhorse_model::DuplicateId;
+
+pub(super) const IMPORT: &str = "import-definitions";
+/// Maximum lines in each list of a preview.
+pub(super) const LINES: usize = 200;
+
+pub(super) struct Preview {
+    pub(super) changes: Imported,
+    /// Of the document. The next form sends it back.
+    pub(super) digest: String,
+}
+
+pub(super) fn import() -> Action {
+    Action {
+        title: "Import definitions".into(),
+        consequence: "An import creates what is missing, updates what differs, and deletes nothing.".into(),
+        button: "Preview",
+        inputs: vec![
+            Input::new("document", "Definitions", Kind::Document).required().hint("TOML, as an export has it."),
+        ],
+        back: "/console/settings".into(),
+        ..Action::default()
+    }
+}
+
+/// Returns what the document has changed or, with `false`, what it would change.
+pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Preview), Problem> {
+    let document = form.get("document").replace("\r\n", "\n");
+    let digest = format!("{:x}", u128::from_be_bytes(DuplicateId::of(document.as_bytes()).0));
+    let applies = form.get("previewed") == digest;
+    let answer =
+        visit.call_raw(Method::POST, &format!("/definitions?wait=2000&dry_run={}", !applies), &document).await?;
+    Ok((applies, Preview { changes: serde_json::from_slice(&answer).map_err(unreadable)?, digest }))
+}
+
+impl Preview {
+    pub(super) fn summary(&self) -> String {
+        let Imported { created, updated, unchanged, .. } = &self.changes;
+        let [created, updated, unchanged] =
+            [created.len() as u64, updated.len() as u64, *unchanged].map(|n| n.grouped());
+        format!("{created} new, {updated} changed, {unchanged} unchanged")
+    }
+}
