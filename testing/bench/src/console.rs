@@ -12,6 +12,8 @@ use tempfile::TempDir;
 
 /// The interval of the console's script.
 const REFRESH: Duration = Duration::from_secs(2);
+/// Requests per page, which span two snapshots of 10,000 queues.
+const REFRESHES: u32 = 16;
 /// Three open pages and a scrape.
 const WATCHED: [&str; 4] = ["/", "/console/queues?sort=depth", "/console/queue?name=bench", "/metrics"];
 const SEARCH: &str = "/console/queue?name=bench&search=absent";
@@ -29,7 +31,7 @@ pub(crate) struct Options {
     /// Measured seconds of B2; the warm-up adds a fifth
     #[arg(long, default_value_t = 15.0)]
     seconds: f64,
-    /// The smaller number of queues; the larger is ten times that
+    /// The smaller number of queues; the larger is ten times that. A tenth of them is stuck
     #[arg(long, default_value_t = 1000)]
     queues: usize,
     /// Messages in the deep queue
@@ -41,14 +43,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    for (queues, depth) in [(options.queues, 1), (10 * options.queues, 1), (1, options.messages)] {
-        let (_dir, broker) = start(options)?;
-        fill(options, &broker, queues, depth)?;
-        for path in WATCHED.into_iter().chain((depth > 1).then_some(SEARCH)) {
-            let times: Result<Vec<_>, _> = (0..options.rounds).map(|_| fetch_ms(&broker, path)).collect();
-            report(&format!("{queues} queues of depth {depth}: {path}, ms"), times?);
-        }
-    }
+    compare_sizes(options)?;
+    search_deep_queue(options)?;
     let mut ratios = Vec::new();
     for round in 1..=options.rounds {
         let mut rates = [0.0; 2];
@@ -60,6 +56,49 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     }
     print_target("B2 keeps 0.95 of its rate", report("B2 with the console open / alone", ratios) >= 0.95);
     Ok(())
+}
+
+/// Refreshes each page as a browser would. Pages share snapshots, so only the mean includes what those cost.
+fn compare_sizes(options: &Options) -> Result<(), String> {
+    let (sizes, brokers) = ([options.queues, 10 * options.queues], [start(options)?, start(options)?]);
+    for (queues, (_, broker)) in sizes.into_iter().zip(&brokers) {
+        let idle = String::from_iter((queues / 10..queues).map(|n| format!("[[queue]]\nname = \"idle{n}\"\n")));
+        let request = agent().post(format!("http://{}/api/v1/definitions", broker.http().unwrap_or_default()));
+        request
+            .content_type("application/toml")
+            .send(idle)
+            .map_err(|error| format!("cannot create queues: {error}"))?;
+        fill(options, broker, queues / 10, 1)?;
+    }
+    for path in WATCHED {
+        let mut means = [0.0; 2];
+        for _ in 0..REFRESHES {
+            pause(REFRESH);
+            for (mean, (_, broker)) in means.iter_mut().zip(&brokers) {
+                *mean += fetch_ms(broker, path)? / f64::from(REFRESHES);
+            }
+        }
+        let ([small, large], [few, many]) = (means, sizes);
+        println!("{path}: mean {small:.2} ms with {few} queues, {large:.2} ms with {many}: {:.2} ×", large / small);
+        if path != "/metrics" {
+            print_target("ten times the queues cost at most twice the time", large <= 2.0 * small);
+        }
+    }
+    Ok(())
+}
+
+fn search_deep_queue(options: &Options) -> Result<(), String> {
+    let (_dir, broker) = start(options)?;
+    fill(options, &broker, 1, options.messages)?;
+    for path in WATCHED.into_iter().chain([SEARCH]) {
+        let times: Result<Vec<_>, _> = (0..options.rounds).map(|_| fetch_ms(&broker, path)).collect();
+        report(&format!("one queue of depth {}: {path}, ms", options.messages), times?);
+    }
+    Ok(())
+}
+
+fn agent() -> ureq::Agent {
+    ureq::Agent::config_builder().proxy(None).build().new_agent()
 }
 
 fn start(options: &Options) -> Result<(TempDir, Running), String> {
@@ -81,7 +120,7 @@ fn fill(options: &Options, broker: &Running, queues: usize, depth: usize) -> Res
 }
 
 fn fetch_ms(broker: &Running, path: &str) -> Result<f64, String> {
-    let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
+    let agent = agent();
     let (url, started) = (format!("http://{}{path}", broker.http().unwrap_or_default()), Instant::now());
     agent
         .get(url)
