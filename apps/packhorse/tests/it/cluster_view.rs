@@ -80,6 +80,10 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     let list = page(&b, "/console/queues?sort=depth");
     assert!(list.find("b=0 a=10").unwrap() < list.find("b=1 a=0").unwrap());
     has(&page(&b, "/console/queue?name=orders"), "saddle");
+    has(&page(&b, "/"), "2 of 2");
+    has(&page(&b, "/console/actions/delete-messages?name=orders&search=sad"), "10 messages (b=0 a=10)");
+    assert_eq!(page(&b, "/console/body?name=orders&sequence=1@a"), "saddle");
+    has(&run(&b, "queue list --sort depth --limit 1"), "b=0 a=10");
 
     run(&a, "subscription create s --topic prices");
     run(&a, "send topic://prices x --count 3");

@@ -3,6 +3,7 @@
 mod api;
 mod backlog;
 mod definitions;
+mod everyday;
 mod explain;
 mod messages;
 mod rabbitmq;
