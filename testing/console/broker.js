@@ -105,7 +105,8 @@ export class Broker {
   connect(id) {
     const container = rhea.create_container({ id });
     for (const event of ["disconnected", "error"]) container.on(event, () => {});
-    return container.connect({ host: "127.0.0.1", port: this.port, username: "admin", password: PASSWORD, reconnect: false });
+    const login = { username: "admin", password: PASSWORD, properties: { product: "rhea" } };
+    return container.connect({ host: "127.0.0.1", port: this.port, reconnect: false, ...login });
   }
 
   async send(address, ...messages) {

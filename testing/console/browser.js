@@ -1,5 +1,6 @@
 // Drives the console in Chromium, and checks what must hold on every page.
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { after } from "node:test";
 import axe from "axe-core";
@@ -45,9 +46,26 @@ export class Console {
     for (const name of links) await this.activate("link", name);
   }
 
+  /** A text fills a field, a boolean sets a check box, and an array selects an option. */
   async submit(button, fields = {}) {
-    for (const [label, value] of Object.entries(fields)) await this.page.getByLabel(label, { exact: true }).fill(value);
+    for (const [label, value] of Object.entries(fields)) {
+      const field = this.page.getByLabel(label, { exact: true });
+      if (typeof value === "boolean") await field.setChecked(value);
+      else await (Array.isArray(value) ? field.selectOption(value) : field.fill(value));
+    }
     await this.activate("button", button);
+  }
+
+  /** Opens the form of an action and submits it. */
+  async act(link, button, fields) {
+    await this.follow(link);
+    await this.submit(button, fields);
+  }
+
+  /** Returns the content of the file that a link saves. */
+  async download(name) {
+    const [file] = await Promise.all([this.page.waitForEvent("download"), this.page.getByRole("link", { name }).click()]);
+    return readFile(await file.path());
   }
 
   /** Posts a form with the user's cookie and token, without its page. Returns the status. */

@@ -2,11 +2,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import rhea from "rhea";
+import "./administration.js";
 import { Broker, PASSWORD, until } from "./broker.js";
 import { Console } from "./browser.js";
 
 const XID = "7:6f72646572:01";
-const SECTIONS = ["Overview", "Queues", "Topics", "Exchanges", "Dead letters", "Transactions", "Network", "Connections", "Operations", "Settings"];
+const SECTIONS = ["Overview", "Queues", "Topics", "Exchanges", "Forwarding", "Dead letters", "Transactions", "Network", "Connections", "Operations", "Settings"];
 
 const data = (content) => rhea.message.data_section(Buffer.from(content));
 const order = (id) => ({ body: JSON.stringify({ id, item: "saddle" }), application_properties: { id } });
@@ -134,10 +135,6 @@ test("queues and topics are searched, sorted and changed without JavaScript", as
   await broker.send("q150", ...[1, 2, 3].map(order));
   const ui = await Console.open(broker, null, { javaScriptEnabled: false });
   const names = () => ui.page.locator("td:first-child").allInnerTexts();
-  const act = async (link, button, fields) => {
-    await ui.follow(link);
-    await ui.submit(button, fields);
-  };
   await ui.follow("Queues", "Next page");
   assert.deepEqual(await names(), ["q200"]);
   await ui.follow(/^Depth/);
@@ -145,42 +142,42 @@ test("queues and topics are searched, sorted and changed without JavaScript", as
   await ui.follow(/^Depth/);
   assert.deepEqual((await names()).slice(8), ["q151", "q150"]);
   await ui.follow("q150");
-  await act("Send a message", "Send", { Body: "stirrup", Properties: "region=eu" });
-  await act("Limits", "Save", { "Maximum size": "1 MiB" });
-  await act("Pause", "Pause");
+  await ui.act("Send a message", "Send", { Body: "stirrup", Properties: "region=eu" });
+  await ui.act("Limits", "Save", { "Maximum size": "1 MiB" });
+  await ui.act("Pause", "Pause");
   const { depth, settings, paused } = await broker.queue("q150");
   assert.deepEqual([depth, settings.max_bytes, paused], [4, 1 << 20, true]);
-  await act("Resume", "Resume");
+  await ui.act("Resume", "Resume");
   await ui.submit("Filter", { Selector: "region =" });
   await ui.sees("selector", "#messages [role=alert]");
   await ui.submit("Filter", { Selector: "region = 'eu'" });
-  await act("Move all matches", "Move", { "Target queue": "q100" });
+  await ui.act("Move all matches", "Move", { "Target queue": "q100" });
   assert.equal((await broker.hold("q100", "billing")).message.body, "stirrup");
   await ui.follow("Queues", "q150", /^#\d/);
-  await act("Delete", "Delete");
+  await ui.act("Delete", "Delete");
   await until("the deletion", async () => (await broker.queue("q150")).depth === 2);
   await ui.follow("Queues", "q150");
-  await act("Purge", "Purge");
+  await ui.act("Purge", "Purge");
   await ui.sees("Purged: 2 messages");
-  await act("Delete queue", "Delete");
-  await act("Create a queue", "Create", { Name: ".." });
+  await ui.act("Delete queue", "Delete");
+  await ui.act("Create a queue", "Create", { Name: ".." });
   await ui.follow("..", "Topics");
-  await act("Create a topic", "Create", { Name: "prices" });
+  await ui.act("Create a topic", "Create", { Name: "prices" });
   await ui.follow("prices");
-  await act("Delete topic", "Delete");
+  await ui.act("Delete topic", "Delete");
   await ui.sees("There are no topics");
   await ui.follow("Exchanges");
-  await act("Create a virtual host", "Create", { Name: "shop", "Queue limit": "5" });
+  await ui.act("Create a virtual host", "Create", { Name: "shop", "Queue limit": "5" });
   await ui.sees("vhost:shop.amq.topic");
-  await act("Delete", "Delete");
-  await act("Create an exchange", "Create", { Name: "events" });
+  await ui.act("Delete", "Delete");
+  await ui.act("Create an exchange", "Create", { Name: "events" });
   await ui.follow("events");
-  await act("Add a binding", "Bind", { Destination: "..", "Routing key": "order.new" });
+  await ui.act("Add a binding", "Bind", { Destination: "..", "Routing key": "order.new" });
   await ui.submit("Show its queues", { "Routing key": "order.new" });
   await ui.sees("reaches queue");
-  await act("Unbind", "Unbind");
+  await ui.act("Unbind", "Unbind");
   await ui.sees("The exchange has no bindings");
-  await act("Delete exchange", "Delete");
+  await ui.act("Delete exchange", "Delete");
   await ui.sees("Exchange deleted");
 });
 
@@ -194,11 +191,13 @@ test("a viewer can change nothing", async (t) => {
     await ui.follow(link);
     assert.equal(await ui.page.locator("a[href*='/actions/'], #failure").count(), 0, String(link));
   }
-  const subject = `${new URL(ui.page.url()).search}&xid=${XID}&id=1`;
+  const subject = `${new URL(ui.page.url()).search}&xid=${XID}&id=1&token=t`;
   const actions = `create-queue limit-queue pause-queue resume-queue purge-queue delete-queue create-topic delete-topic
     delete-subscription send retry-message retry-messages move-messages delete-messages commit rollback forget start-bridge
-    stop-bridge close-connection close-link cancel-operation reload add-user edit-user remove-user`;
-  const form = { name: "new", to: "new", reason: "none", password: PASSWORD };
+    stop-bridge close-connection close-link cancel-operation reload add-user edit-user remove-user configure-queue
+    create-subscription publish-to-topic publish-to-exchange create-forward delete-forward create-bridge delete-bridge
+    create-token revoke-token import-definitions`;
+  const form = { name: "new", to: "new", reason: "none", password: PASSWORD, topic: "t", from: "q", peer: broker.amqp, include: "q" };
   for (const action of actions.split(/\s+/)) assert.equal(await ui.post(`/console/actions/${action}${subject}`, form), 403, action);
   assert.deepEqual([(await broker.queue("DLQ")).depth, (await broker.queue("orders")).prepared_in], [1, 1]);
   await broker.api("PUT", "/users/auditor", { password: "another password" });
