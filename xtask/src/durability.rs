@@ -1,4 +1,4 @@
-//! `cargo xtask durability`: writes the generated parts of `docs/durability-report.md`; with `--check` compares them.
+//! `cargo xtask durability`: writes the generated parts of the pages on durability; with `--check` compares them.
 //!
 //! Also stores the results of tasks that run with `--record`.
 
@@ -13,10 +13,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The page.
-const PAGE: &str = "docs/durability-report.md";
+/// Returns the text for a generated part.
+type Generator = fn(&Path) -> Result<String, String>;
 
-/// Writes the page; with `--check`, fails when it is not what sources and data give.
+/// Each page with the name of its generated part.
+const PAGES: [(&str, &str, Generator); 2] = [
+    ("docs/durability-report.md", "runs", |root| Ok(runs::render(&runs::read(root)?))),
+    ("docs/reference/fault-scenarios.md", "scenarios", scenarios::render),
+];
+
+/// Writes the pages; with `--check`, fails when one is not what sources and data give.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let root = workspace::root();
     match arguments {
@@ -40,14 +46,18 @@ pub(crate) fn record_detection(root: &Path, run: &Run, result: &str) -> Result<(
     fs::write(root.join(DETECTION), page).map_err(|error| format!("cannot write {DETECTION}: {error}"))
 }
 
-/// Fails when the page is not what sources and data give.
+/// Fails when a page is not what sources and data give.
 pub(crate) fn check(root: &Path) -> Result<(), String> {
-    let page = read(root, PAGE)?;
-    if page == render(root, &page)? {
-        Ok(())
-    } else {
-        Err(format!("{PAGE} does not match the test names and {}: run `cargo xtask durability`", runs::DATA))
+    for (path, part, generate) in PAGES {
+        let page = read(root, path)?;
+        if page != put(&page, part, &generate(root)?)? {
+            return Err(format!(
+                "{path} does not match the test names and {}: run `cargo xtask durability`",
+                runs::DATA
+            ));
+        }
     }
+    Ok(())
 }
 
 /// Runs a harness with `--report PATH` and records the result that it writes there.
@@ -82,16 +92,12 @@ fn filled(run: Run, report: &str) -> Result<Run, String> {
     Ok(Run { seeds, counts, faults, violations, found, ..run })
 }
 
-/// Writes the page.
+/// Writes the pages.
 pub(crate) fn write(root: &Path) -> Result<(), String> {
-    let page = render(root, &read(root, PAGE)?)?;
-    std::fs::write(root.join(PAGE), page).map_err(|error| format!("cannot write {PAGE}: {error}"))
-}
-
-/// The page with its generated parts made new.
-fn render(root: &Path, page: &str) -> Result<String, String> {
-    let page = put(page, "runs", &runs::render(&runs::read(root)?))?;
-    put(&page, "scenarios", &scenarios::render(root)?)
+    PAGES.into_iter().try_for_each(|(path, part, generate)| {
+        let page = put(&read(root, path)?, part, &generate(root)?)?;
+        fs::write(root.join(path), page).map_err(|error| format!("cannot write {path}: {error}"))
+    })
 }
 
 /// Replaces what stands between the markers `<!-- name:begin -->` and `<!-- name:end -->`.

@@ -2,7 +2,6 @@
 
 use super::{header, row};
 use serde::{Deserialize, Serialize};
-use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -96,45 +95,24 @@ pub(super) fn replace(root: &Path, run: &Run) -> Result<(), String> {
     fs::write(root.join(DATA), format!("{HEADER}{text}")).map_err(|error| format!("cannot write {DATA}: {error}"))
 }
 
-/// One section per experiment.
+/// One row per experiment, and then what they have found.
 pub(super) fn render(runs: &[Run]) -> String {
-    let mut text = String::new();
+    /// The counts that say how large a run was. The data file has the others.
+    const SIZES: [&str; 5] = ["seeds", "messages", "confirmed", "sent", "committed"];
+    let mut text = header(["Experiment", "Size", "Violations", "Run"]);
     for run in runs {
-        let _ = writeln!(text, "### {}{}\n", run.kind[..1].to_uppercase(), &run.kind[1..]);
-        let seeds = if run.seeds.is_empty() { String::new() } else { format!(" (seeds: {})", run.seeds) };
-        let _ = writeln!(text, "{}{seeds}. **Violations: {}.**\n", run.provenance(), grouped(run.violations));
-        text += &header(["Measure", "Value"]);
-        text.extend(run.counts.iter().map(|(name, count)| row([label(name), grouped(*count)])));
-        text += "\n";
-        if !run.faults.is_empty() {
-            let faults = run.faults.iter().map(|(name, count)| format!("{} {}", label(name), grouped(*count)));
-            let _ = writeln!(text, "Faults injected under load: {}.\n", faults.collect::<Vec<_>>().join("; "));
-        }
-        if !run.found.is_empty() {
-            let _ = writeln!(text, "Findings:\n\n- {}\n", run.found.join("\n- "));
-        }
+        let sizes = run.counts.iter().filter(|(name, _)| SIZES.contains(&name.as_str()) || name.ends_with(" counted"));
+        let mut size = Vec::from_iter(
+            sizes.map(|(name, count)| format!("{} {}", grouped(*count), name.trim_end_matches(" counted"))),
+        );
+        let other = if run.counts.iter().any(|(name, _)| name.ends_with(" counted")) { "other " } else { "" };
+        size.push(format!("{} {other}faults", grouped(run.faults.iter().map(|(_, count)| count).sum())));
+        let (name, provenance) =
+            (run.kind[..1].to_uppercase() + &run.kind[1..], run.provenance().replace("Run on ", ""));
+        text += &row([name, size.join(", "), grouped(run.violations), provenance]);
     }
+    text.extend(runs.iter().flat_map(|run| run.found.iter().map(|found| format!("\n- {}: {found}", run.kind))));
     text
-}
-
-/// The label of a counter in the report. The harnesses' own names are keys of their JSON output, so they stay fixed.
-fn label(name: &str) -> String {
-    const WORDING: [(&str, &str); 13] = [
-        ("CPU ms a seed", "CPU ms per seed"),
-        ("with foreign clients", "runs with foreign clients"),
-        ("acknowledged, answered", "confirmed acknowledgements"),
-        ("starts killed", "kills during startup"),
-        ("of these being written", "checkpoints in progress"),
-        ("amid the end of a transaction", "during a commit or rollback"),
-        ("KiB resident at most", "peak resident memory, KiB"),
-        ("taken for what kills", "quarantined as poison"),
-        ("judged by", "checks of"),
-        ("killed at work", "killed before the commit"),
-        ("deaths of the manager", "manager killed"),
-        ("of these with the broker", "broker killed with it"),
-        ("cells", "cases"),
-    ];
-    WORDING.iter().fold(name.to_owned(), |name, (key, wording)| name.replace(key, wording))
 }
 
 /// A number with commas between thousands.
@@ -177,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn each_experiment_has_a_section_with_its_counts_faults_and_findings() {
+    fn each_experiment_has_a_row_and_its_findings_follow() {
         let other = Run {
             kind: "kills".to_owned(),
             counts: Vec::new(),
@@ -186,11 +164,9 @@ mod tests {
             ..sample("2026-01-01", 0)
         };
         let text = render(&[Run { dirty: true, ..sample("2026-01-02", 20_000) }, other]);
-        let expected = "### Sim seeds\n\nRun on 2026-01-02 at commit abc with local changes (seeds: 1–9). **Violations: 1.**\n\n\
-            | Measure | Value |\n| --- | --- |\n| seeds | 20,000 |\n| events | 1,234,567 |\n\n\
-            Faults injected under load: pause 5.\n\nFindings:\n\n- a \"bug\"";
-        assert!(text.starts_with(expected), "{text}");
-        assert!(text.contains("### Kills\n\nRun on 2026-01-01 at commit abc (seeds"), "{text}");
+        let expected = "| Sim seeds | 20,000 seeds, 5 faults | 1 | 2026-01-02 at commit abc with local changes |\n\
+            | Kills | 0 faults | 1 | 2026-01-01 at commit abc |\n\n- sim seeds: a \"bug\", and\nmore";
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The fault scenarios of `docs/durability-report.md` that concern the state machine. Test names start with the
+//! The fault scenarios of `docs/reference/fault-scenarios.md` that concern the state machine. Test names start with the
 //! scenario's number.
 
 use crate::rig::{A, B, BROKER, World, control, lose, world, xid};
