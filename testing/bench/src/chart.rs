@@ -22,9 +22,8 @@ pub(crate) fn link(case: &str) -> String {
 }
 
 pub(crate) fn write(case: &str, panels: &[Panel<'_>]) -> Result<(), String> {
-    let path = format!("docs/{}", path(case));
-    let written = std::fs::create_dir_all("docs/charts").and_then(|()| std::fs::write(&path, render(panels)));
-    written.map_err(|error| format!("{path}: {error}"))
+    let path = crate::report::path_of(&path(case))?;
+    std::fs::write(&path, render(panels)).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn path(case: &str) -> String {

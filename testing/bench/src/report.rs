@@ -1,4 +1,4 @@
-//! The report: `docs/performance.md` between its markers. What a person wrote around them stays.
+//! The full report of a run, with tables and charts. Each group of cases has its own section.
 
 use crate::chart::{self, Panel};
 use crate::row::Row;
@@ -9,7 +9,7 @@ use crate::system;
 use crate::targets;
 use std::fmt::Write;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// What a report stands between, and where its measurements are.
@@ -32,7 +32,14 @@ const FIXED_RATE: Place<'_> =
 const PROTON: Place<'_> =
     Place { begin: "<!-- Proton: begin -->", end: "<!-- Proton: end -->", table: "performance-proton.csv" };
 
-const PAGE: &str = "docs/performance.md";
+pub(crate) const PAGE: &str = "target/bench-report/report.md";
+
+/// Returns the path of a file beside the report, and creates its folder.
+pub(crate) fn path_of(file: &str) -> Result<PathBuf, String> {
+    let path = Path::new(PAGE).with_file_name(file);
+    fs::create_dir_all(path.with_file_name("")).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(path)
+}
 
 /// Groups of cases that are measured separately have separate places.
 pub(crate) fn place(cases: &[Case], proton: bool) -> &'static Place<'static> {
@@ -48,12 +55,15 @@ pub(crate) fn place(cases: &[Case], proton: bool) -> &'static Place<'static> {
 }
 
 impl Place<'_> {
-    pub(crate) fn csv(&self) -> String {
-        format!("docs/{}", self.table)
+    pub(crate) fn csv(&self) -> Result<PathBuf, String> {
+        path_of(self.table)
     }
 
     fn replace(&self, report: &str) -> Result<(), String> {
-        let before = fs::read_to_string(PAGE).map_err(|e| format!("{PAGE}: {e}"))?;
+        let mut before = fs::read_to_string(path_of("report.md")?).unwrap_or_default();
+        if !before.contains(self.begin) {
+            before += &format!("{}\n{}\n\n", self.begin, self.end);
+        }
         fs::write(PAGE, put(&before, self, report)?).map_err(|e| format!("{PAGE}: {e}"))
     }
 }

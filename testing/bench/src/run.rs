@@ -71,7 +71,7 @@ pub(crate) struct Options {
     /// All measurements as CSV
     #[arg(long, value_name = "FILE")]
     csv: Option<PathBuf>,
-    /// Replace the results and charts in docs/performance.md, and their CSV file
+    /// Write tables, charts and a CSV file to target/bench-report
     #[arg(long)]
     report: bool,
 }
@@ -144,7 +144,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             noise: Noise { foreign_percent: options.foreign, apart_percent: options.apart },
         };
         report::write(&run)?;
-        println!("written to docs/performance.md and {}", report::place(&cases, options.proton).csv());
+        println!("written to {}", report::PAGE);
     }
     verdict(&rows, &cases)
 }
@@ -249,7 +249,7 @@ struct Csv {
 
 impl Csv {
     fn open(options: &Options, cases: &[Case]) -> Result<Csv, String> {
-        let beside = options.report.then(|| PathBuf::from(report::place(cases, options.proton).csv()));
+        let beside = options.report.then(|| report::place(cases, options.proton).csv()).transpose()?;
         let mut csv = Csv { files: Vec::new() };
         for path in [options.csv.clone(), beside].into_iter().flatten() {
             csv.files.push(fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?);

@@ -79,7 +79,7 @@ pub(crate) struct Options {
     /// Where the brokers keep their data
     #[arg(long, default_value = "target")]
     dir: PathBuf,
-    /// Replace these parts' results and charts in docs/performance.md
+    /// Write tables and charts to target/bench-report
     #[arg(long)]
     report: bool,
 }
