@@ -287,7 +287,8 @@ impl QueueSet {
             }
             Recovered::Page(page) => {
                 self.memory.on_recovered(&mut self.driver.slots, page.queue);
-                self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
+                let joined = self.driver.paging.as_ref().map_or(0, Paging::short_page_entries);
+                self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_joined_page(*page, joined, turn));
             }
             Recovered::Producer(producer) => {
                 self.driver.apply_to(cx, producer.queue, Input::RecoveredProducer(producer))

@@ -133,7 +133,12 @@ impl IndexedEntries {
 
     /// Restores entries that stay in the store.
     pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
-        self.paging().recover_page(page, turn);
+        self.recover_joined_page(page, 0, turn);
+    }
+
+    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries together.
+    pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
+        self.paging().recover_page(page, joined, turn);
     }
 
     /// Returns whether a group has an owner or a ready message.

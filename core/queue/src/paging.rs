@@ -246,7 +246,7 @@ impl Paging<'_> {
         }
     }
 
-    pub(crate) fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
+    pub(crate) fn recover_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         page.sequences.into_iter().for_each(|range| self.pager.paged.insert(range));
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
@@ -261,6 +261,12 @@ impl Paging<'_> {
                 && other.summary.first <= summary.last
             {
                 summary.merge(&self.take_page(summary.level, other.summary.last).summary);
+            }
+            let joins = |page: &&Page| page.summary.count + summary.count <= joined && page.timer().is_none();
+            if let Some(before) = self.entries.list(summary.level).pages.before(summary.first).filter(joins)
+                && summary.first_due_ms.min(summary.expires_ms) == u64::MAX
+            {
+                summary.merge(&self.take_page(summary.level, before.summary.last).summary);
             }
             self.put_page(Page { summary, stored_by: Ticket(0), is_overdue: false }, turn);
         }

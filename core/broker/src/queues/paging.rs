@@ -39,6 +39,11 @@ impl Paging {
         cx.storage.is_paged().then_some(Paging { window, max_entries: window.entries, resident, used, pins })
     }
 
+    /// Recovery joins pages up to this size. A store with very many queues has several shorter ones for each.
+    pub(super) fn short_page_entries(&self) -> u64 {
+        self.window.page_entries / 8
+    }
+
     /// Follows a queue's dispatch. Returns whether it has more to do at once.
     #[inline]
     pub(super) fn page(&mut self, cx: &mut Context, slot: usize, queue: &mut Queue, is_crowded: bool) -> bool {

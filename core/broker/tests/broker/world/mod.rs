@@ -146,6 +146,11 @@ pub(crate) fn four_shards(test: impl Fn(&mut World)) {
     run_in(Kind { shards: 4, ..KINDS[4] }, &|_| {}, &test);
 }
 
+fn with_small_window(mut options: packhorse_broker::Options) -> packhorse_broker::Options {
+    options.window = options.window.or(Some(packhorse_broker::Window::new(2, 16)));
+    options
+}
+
 fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World)) {
     eprintln!("in {kind:?}");
     let mut config = Config { broker_name: "broker".into(), shards: kind.shards, ..Config::default() };
@@ -203,12 +208,15 @@ impl World {
             let config = Arc::new(config.clone());
             let shards = stores.into_iter().enumerate().map(|(index, store)| {
                 let mut shard = Shard::new(config.clone(), ShardId(index as u16), seed, store);
+                if kind.paged {
+                    shard = shard.with_options(with_small_window(Default::default()));
+                }
                 while !shard.recover_step(now).done {}
                 shard
             });
             Driver::Shards(shards.collect())
         };
-        let mut world = World {
+        World {
             kind,
             seed,
             dials: Vec::new(),
@@ -231,11 +239,7 @@ impl World {
             failed: None,
             errors_expected: false,
             config,
-        };
-        if kind.paged {
-            world.set_options(&Default::default());
         }
-        world
     }
 
     // ---- the store ----
@@ -753,8 +757,7 @@ impl World {
 
     /// Applies options until the next restart.
     pub(crate) fn set_options(&mut self, options: &packhorse_broker::Options) {
-        let mut options = options.clone();
-        options.window = options.window.or(Some(packhorse_broker::Window::new(2, 16)));
+        let options = with_small_window(options.clone());
         self.driver = match std::mem::replace(&mut self.driver, Driver::Shards(Vec::new())) {
             Driver::Node(node) => Driver::Node(node.with_options(options.clone())),
             Driver::Shards(shards) => {

@@ -144,7 +144,9 @@ impl Rig {
                     rig.queues.insert(id, Queue::new(id, name, settings, next, reserved, id == DLQ));
                 }
                 Recovered::NextQueueId(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
-                Recovered::Page(page) => rig.lend(page.queue, |queue, turn, _| queue.recover_page(*page, turn)),
+                Recovered::Page(page) => {
+                    rig.lend(page.queue, |queue, turn, _| queue.recover_joined_page(*page, 8, turn))
+                }
                 Recovered::Producer(told) => drop(rig.handle(told.queue, Input::RecoveredProducer(told))),
                 Recovered::DuplicateId { queue, id, at_ms } => drop(rig.handle(queue, Input::RecoveredId(id, at_ms))),
                 Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
