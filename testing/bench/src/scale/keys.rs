@@ -1,4 +1,4 @@
-//! The memory of what is never paged: the keys of a last-value queue, and empty queues.
+//! The memory of what is never paged: the keys of a last-value queue, and the queues themselves.
 
 use super::broker::{Broker, expect, numbered};
 use super::crowd::concurrently;
@@ -6,6 +6,8 @@ use super::{Options, Part, Result, Results};
 use crate::report::rounded;
 use crate::stats::print_target;
 use crate::system::{System, text};
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::net::TcpStream;
 use std::process::Command;
 
 const QUEUE: &str = "backlog";
@@ -21,6 +23,10 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     check(keys, "last values: peak RSS while starting and draining, MiB", draining_mib, 384.0);
     let each_kib = recovered_queue(Broker::start(options, system)?, options.queues).await?;
     check(options.queues, "empty queues after a restart: RSS of each, KiB", each_kib, 1.0);
+    let queues = 10 * options.queues;
+    let (filling_mib, starting_mib) = short_backlogs(options, queues).await?;
+    check(queues, "queues of 30 messages: peak RSS while filling, MiB", filling_mib, 384.0);
+    check(queues, "queues of 30 messages: peak RSS while starting, MiB", starting_mib, 384.0);
     Ok(())
 }
 
@@ -53,4 +59,39 @@ async fn recovered_queue(broker: Broker, count: u32) -> Result<f64> {
     concurrently(creations).await?;
     let (broker, _) = broker.restart(QUEUE).await?;
     Ok((broker.idle_rss_kib().await? - before_kib) / f64::from(count))
+}
+
+/// Sends to all queues in turn, over STOMP, which needs no link for each. Reads every hundredth after a restart.
+async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
+    const DEPTH: u32 = 30;
+    let arguments = vec!["--stomp".into(), "127.0.0.1:0".into()];
+    let broker = Broker::start(options, &System::Ours { binary: options.broker.clone(), arguments })?;
+    let socket = TcpStream::connect(broker.listener("stomp")?)?;
+    let (mut frames, mut replies) = (BufWriter::new(&socket), BufReader::new(&socket).split(0).skip(1));
+    frames.write_all(b"CONNECT\naccept-version:1.2\n\n\0")?;
+    for number in 0..DEPTH {
+        let body = numbered(number, options.size.unwrap_or(256)).body().to_vec();
+        for queue in (0..queues).rev() {
+            let receipt = if queue % 2000 == 0 { "receipt:1\n" } else { "" };
+            write!(frames, "SEND\ndestination:q{queue}\ncontent-length:{}\n{receipt}\n", body.len())?;
+            frames.write_all(&body).and_then(|()| frames.write_all(b"\0"))?;
+            if !receipt.is_empty() {
+                frames.flush()?;
+                let reply = String::from_utf8(replies.next().ok_or("the broker closed the connection")??)?;
+                reply.trim_start().starts_with("RECEIPT").then_some(()).ok_or(reply)?;
+            }
+        }
+    }
+    broker.idle_rss_kib().await?;
+    let filling_mib = broker.peak_rss_mib()?;
+    let (broker, _) = broker.restart("q0").await?;
+    let session = broker.session().await?;
+    for queue in (0..queues).step_by(100) {
+        let consumer = session.consumer(format!("q{queue}").as_str()).await?;
+        for number in 0..DEPTH {
+            expect(&consumer, number).await?;
+        }
+        consumer.close().await?;
+    }
+    Ok((filling_mib, broker.peak_rss_mib()?))
 }
