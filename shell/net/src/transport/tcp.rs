@@ -56,7 +56,12 @@ impl Write for Tcp {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let result = self.stream.write_vectored(slices);
+        // Unlike `writev`, the socket calls bypass the kernel's file layer.
+        let socket = SockRef::from(&self.stream);
+        let result = match slices {
+            [bytes] => socket.send(bytes),
+            _ => socket.send_vectored(slices),
+        };
         match result.as_ref().map_err(io::Error::kind) {
             Ok(&bytes) => self.writable = bytes == slices.iter().map(|slice| slice.len()).sum::<usize>(),
             Err(ErrorKind::WouldBlock) => self.writable = false,
