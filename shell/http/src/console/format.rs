@@ -63,8 +63,9 @@ pub(super) trait Text {
 
 impl Text for str {
     fn as_sentence(&self) -> String {
-        let mut chars = self.trim_end_matches('.').chars();
-        chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
+        let begins_with_key = self.split(' ').next().is_some_and(|word| word.contains('_'));
+        let mut chars = self.trim_end_matches('.').chars().peekable();
+        chars.next_if(|_| !begins_with_key).into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
     }
 
     fn pieces(&self) -> Vec<Piece<'_>> {
