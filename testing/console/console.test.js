@@ -88,9 +88,16 @@ test("a dead letter is edited and retried, and the rest are retried by reason", 
 test("a branch is decided only after confirmation, and the decision is audited", async (t) => {
   const broker = await Broker.start(t);
   await broker.cli("tx", "prepare", XID, "--send", "orders=three saddles");
+  await broker.cli("tx", "prepare", "7:7a:01", "--send", "parcels=one", "--send", "parcels=two");
   const ui = await Console.open(broker, "admin");
   await ui.follow("Transactions");
   await ui.inspect("transactions");
+  for (const first of ["parcels", "orders"]) {
+    await ui.follow("Work");
+    await ui.sees(first, "#branches tr:nth-child(2)");
+  }
+  await ui.submit("Search", { "Search branches": "ord*" });
+  await until("one branch", async () => (await ui.page.locator("#branches code").count()) === 1);
   await ui.follow("Commit");
   await ui.inspect("confirm");
   assert.equal((await broker.queue("orders")).prepared_in, 1);

@@ -1,5 +1,6 @@
 //! The progress of bulk moves, retries and deletions.
 
+use super::table::Table;
 use crate::console::format::Number;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
@@ -12,9 +13,18 @@ use packhorse_api::operations::{Operation, OperationList, OperationState};
 struct Operations<'a> {
     visit: &'a Visit,
     operations: Vec<Operation>,
+    table: Table<'a>,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let OperationList { operations } = visit.get("/operations").await?;
-    Ok(Page::new("Operations", &Operations { visit, operations }))
+    let OperationList { mut operations } = visit.get("/operations").await?;
+    let mut table = Table::new(visit);
+    operations.retain(|operation| table.matches(&[&operation.queue, &operation.user]));
+    let operations = table.sorted_page(operations, |operation, column| match column {
+        "messages" => operation.messages,
+        "skipped" => operation.skipped,
+        "time" => operation.elapsed_ms,
+        _ => 0,
+    });
+    Ok(Page::new("Operations", &Operations { visit, operations, table }))
 }

@@ -73,7 +73,7 @@ impl Table<'_> {
     pub(super) fn sort_url(&self, column: &str) -> String {
         let reverse = if self.sort == column && !self.reverse { "1" } else { "" };
         url(
-            &self.visit.query.forward(self.visit.uri.path(), &["name", "id", "search", "symptom"]),
+            &self.visit.query.forward(self.visit.uri.path(), &["name", "id", "search", "symptom", "show"]),
             &[("sort", column), ("reverse", reverse)],
         )
     }

@@ -1,5 +1,7 @@
 //! XA branches: those in doubt, or all.
 
+use super::table::Table;
+use crate::console::form::url;
 use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
@@ -13,6 +15,7 @@ struct Transactions<'a> {
     visit: &'a Visit,
     shows_all: bool,
     branches: TransactionPage,
+    table: Table<'a>,
 }
 
 impl Transactions<'_> {
@@ -26,7 +29,24 @@ impl Transactions<'_> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let shows_all = visit.query.get("show") == "all";
-    let path = if shows_all { "/transactions" } else { "/transactions?state=in-doubt" };
-    let branches = visit.get(&visit.query.forward(path, &["after"])).await?;
-    Ok(Page::new("Transactions", &Transactions { visit, shows_all, branches }))
+    let path = if shows_all { "/transactions?limit=1000" } else { "/transactions?limit=1000&state=in-doubt" };
+    let mut branches: TransactionPage = visit.get(path).await?;
+    while let Some(after) = branches.next {
+        let page: TransactionPage = visit.get(&url(path, &[("after", &after)])).await?;
+        branches.transactions.extend(page.transactions);
+        branches.next = page.next;
+        branches.unavailable_nodes = branches.unavailable_nodes.or(page.unavailable_nodes);
+        branches.other_nodes_error = branches.other_nodes_error.or(page.other_nodes_error);
+    }
+    let mut table = Table::new(visit);
+    branches.transactions.retain(|branch| {
+        let queues = branch.queues.iter().flat_map(|part| &part.queue);
+        queues.chain(&branch.xid).chain([&branch.client]).any(|text| table.matches(&[text]))
+    });
+    branches.transactions = table.sorted_page(branches.transactions, |branch, column| match column {
+        "age" => branch.age_ms,
+        "work" => branch.adds + branch.removes,
+        _ => 0,
+    });
+    Ok(Page::new("Transactions", &Transactions { visit, shows_all, branches, table }))
 }
