@@ -278,6 +278,12 @@ impl QueueSet {
         topology.announce(cx, &queue);
     }
 
+    /// Makes room for the queues among recovered items.
+    pub(crate) fn reserve_for(&mut self, cx: &Context, items: &[Recovered]) {
+        let own = items.iter().filter(|item| matches!(item, Recovered::Queue { id, .. } if cx.owns(*id)));
+        self.driver.slots.reserve(own.count());
+    }
+
     /// Restores recovered content to its queue.
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {

@@ -360,6 +360,7 @@ impl<S: Store> Shard<S> {
 impl Recovery {
     /// Gives a page of recovered items to their owners, and completes their state after the last page.
     fn restore(&mut self, owners: &mut Owners, connections: &mut Connections, page: Vec<Recovered>) {
+        owners.queues.reserve_for(&owners.cx, &page);
         for item in page {
             let Owners { cx, topology, queues, transactions, lanes, peers, cluster, links, .. } = owners;
             self.entries += match &item {

@@ -61,13 +61,16 @@ impl Slots {
     pub(super) fn insert(&mut self, mut queue: Queue) -> usize {
         queue.set_seed(*self.by_id.hasher());
         let id = queue.id();
-        // Spare capacity can be resident, and after a doubling it would be a quarter of what an empty queue costs.
-        if self.slots.len() == self.slots.capacity() {
-            self.slots.reserve_exact(self.slots.len() / 8 + 4);
-        }
         let slot = self.slots.insert(QueueSlot { queue, is_ready: false, is_awaiting: false, deadline: None });
         self.by_id.insert(id, slot);
         slot
+    }
+
+    /// Makes room for recovered queues. Spare capacity can be resident, so the table does not double.
+    pub(super) fn reserve(&mut self, queues: usize) {
+        if self.slots.len() + queues > self.slots.capacity() {
+            self.slots.reserve_exact(queues.max(self.slots.len() / 8));
+        }
     }
 
     /// Hides a queue from lookups by id. It keeps the returned slot until [`Slots::remove`].
