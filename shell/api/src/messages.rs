@@ -73,6 +73,15 @@ pub struct MessageCount {
     pub partial: bool,
 }
 
+/// The confirm of a published message.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Published {
+    /// The address.
+    pub name: String,
+    pub messages: u64,
+}
+
 /// The result of sending or retrying one message.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -255,5 +264,5 @@ pub struct Finding {
     pub explanation: String,
 }
 
-responses!(Message, MessageCount, MessagePage, Enqueued, DeadLetterQueues, DeadLetterGroups, Explanation);
+responses!(Message, MessageCount, MessagePage, Enqueued, Published, DeadLetterQueues, DeadLetterGroups, Explanation);
 pages!(MessagePage.messages: Message, DeadLetterGroups.groups: DeadLetterGroup);

@@ -31,7 +31,7 @@ use axum::http::StatusCode;
 use filter::Conditions;
 #[cfg(test)]
 use packhorse_api::messages::MessageFields;
-use packhorse_api::messages::{Enqueued, MessageCount, MessagePage};
+use packhorse_api::messages::{Enqueued, MessageCount, MessagePage, Published};
 use packhorse_broker::{Command, MessageCommand, Reply};
 use packhorse_model::Sequence;
 use std::time::{Duration, Instant};
@@ -149,9 +149,9 @@ pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> Status
     post, path = "/api/v1/addresses/{name}/messages",
     params(("name" = String, Path, description = "Such as `orders`, `topic://prices` or `/exchanges/events/KEY`, percent-encoded")),
     request_body = MessageFields,
-    responses((status = 201, body = Enqueued, description = "The message is confirmed; `name` is the address"))
+    responses((status = 201, body = Published, description = "The message is confirmed"))
 ))]
-pub(crate) async fn publish(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
+pub(crate) async fn publish(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Published> {
     let name = request.name()?;
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&app, body).await?).map_err(invalid_message)?;
@@ -160,7 +160,7 @@ pub(crate) async fn publish(State(app): Shared, request: ApiRequest, body: Body)
     }
     let command = Box::new(Command::Publish { to: name.clone(), message: message.into() });
     match app.ask(Command::As { user: request.caller.principal().clone(), command }).await? {
-        Reply::Messages(_) => Ok((StatusCode::CREATED, Json(Enqueued { name, messages: 1 }))),
+        Reply::Messages(_) => Ok((StatusCode::CREATED, Json(Published { name, messages: 1 }))),
         other => Err(refusal(other)),
     }
 }
