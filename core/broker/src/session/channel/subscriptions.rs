@@ -327,9 +327,14 @@ impl<E: Encoder> Channel<E> {
         if commits {
             return self.stage(broker, txn, None);
         }
-        for (id, sent, _) in self.subscriptions.unacked.take_deferred(txn, None) {
+        let mut restored = self.subscriptions.unacked.take_deferred(txn, None).into_iter().peekable();
+        while let Some((id, sent, _)) = restored.next() {
             self.subscriptions.subscribers.get_mut(&id.subscriber).expect(OPEN).prefetch.charge(sent.bytes);
             self.subscriptions.unacked.put(id, sent);
+            // The window has shrunk. With its former credit, the queue would assign messages that cannot be sent.
+            if restored.peek().is_none_or(|(next, ..)| next.subscriber != id.subscriber) {
+                self.serve(broker, id.subscriber, None);
+            }
         }
     }
 

@@ -76,6 +76,19 @@ fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() 
 }
 
 #[test]
+fn a_window_that_an_abort_has_filled_again_leaves_new_messages_to_others() {
+    each(|world| {
+        let c = world.stomp("");
+        c.write(world, &sends("destination:q", "12"));
+        let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2", "1, 2");
+        c.expect(world, &format!("BEGIN transaction:t; ACK transaction:t id:{}", got[1].get("ack")), "");
+        c.expect(world, "ABORT transaction:t", "");
+        c.expect(world, &sends("destination:q", "34"), "");
+        drain(world, "q", "3, 4");
+    });
+}
+
+#[test]
 fn a_transaction_keeps_its_acknowledgements_when_their_subscription_ends() {
     each(|world| {
         for (end, left) in [("COMMIT transaction:a; ABORT transaction:b; COMMIT transaction:c;", "2"), ("", "1, 2, 3")]
