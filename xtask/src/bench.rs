@@ -17,7 +17,7 @@ cargo xtask bench KIND
   memory [ARGS…]         memory and restart time at depth, under steady load and at rest; includes `slow`
   slow [ARGS…]           checks that 40 slow consumers of 30 MB messages fit into 384 MiB, for each pair of protocols
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
-  keys [ARGS…]           memory of a last-value queue with 3 million keys, and of 10,000 empty queues after a restart
+  keys [ARGS…]           memory of 3 million last values, of 10,000 empty queues, and of 100,000 short backlogs
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time at depth and with many wildcards
