@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime};
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
@@ -21,7 +22,9 @@ const WAITING: usize = 4096;
 const MAX_TEXT_BYTES: usize = 16 << 10;
 
 enum Item {
-    Line(Vec<u8>),
+    Line(ThreadId, Vec<u8>),
+    /// Later lines of all other threads are discarded.
+    Only(ThreadId),
     Flush(SyncSender<()>),
 }
 
@@ -42,7 +45,7 @@ pub(crate) fn start(format: LogFormat, level: tracing::Level) {
         return;
     }
     let spawned =
-        std::thread::Builder::new().name("log".into()).spawn(move || write(&receiver, &dropped, format, io::stderr()));
+        thread::Builder::new().name("log".into()).spawn(move || write(&receiver, &dropped, format, io::stderr()));
     if spawned.is_err() {
         // No thread: the receiver is gone and every line is dropped. A broker without threads ends soon anyhow.
         let _ = writeln!(io::stderr(), "packhorse: cannot start the thread that writes the log");
@@ -85,6 +88,13 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
+/// Lets this thread write the last line. The others run until the process exits, and would log after it.
+pub(crate) fn silence_other_threads() {
+    if let Some(pipe) = PIPE.get() {
+        let _ = pipe.items.try_send(Item::Only(thread::current().id()));
+    }
+}
+
 /// Waits until what was logged so far is written, for a while.
 pub(crate) fn flush() {
     let Some(pipe) = PIPE.get() else { return };
@@ -120,9 +130,12 @@ fn drain(pending: &mut Vec<u8>, to: &mut impl Write) -> bool {
 fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to: impl Write) {
     // The rest of a line that a full disk cut short. It goes out first, so that every line is whole.
     let mut pending = Vec::new();
+    let mut only = None;
     for item in items {
         match item {
-            Item::Line(line) => {
+            Item::Only(thread) => only = Some(thread),
+            Item::Line(thread, _) if only.is_some_and(|only| only != thread) => {}
+            Item::Line(_, line) => {
                 if !drain(&mut pending, &mut to) {
                     dropped.fetch_add(1, Ordering::Relaxed);
                     continue;
@@ -163,7 +176,7 @@ impl Write for Line {
 
 impl Drop for Line {
     fn drop(&mut self) {
-        if self.pipe.items.try_send(Item::Line(std::mem::take(&mut self.bytes))).is_err() {
+        if self.pipe.items.try_send(Item::Line(thread::current().id(), std::mem::take(&mut self.bytes))).is_err() {
             self.pipe.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -204,6 +217,22 @@ mod tests {
                 LogFormat::Json => assert_eq!(serde_json::from_str::<serde_json::Value>(line).unwrap()["peer"], text),
             }
         }
+    }
+
+    #[test]
+    fn no_other_thread_logs_after_the_reason_for_the_exit() {
+        let (items, receiver) = sync_channel(4);
+        let pipe = Pipe { items, dropped: Arc::default() };
+        let log = |line: &str| writeln!(pipe.make_writer(), "{line}").unwrap();
+        let log_elsewhere = |line: &str| thread::scope(|scope| drop(scope.spawn(|| log(line))));
+        log_elsewhere("before");
+        pipe.items.send(Item::Only(thread::current().id())).unwrap();
+        log("stopped");
+        log_elsewhere("after");
+        drop(pipe);
+        let mut written = Vec::new();
+        write(&receiver, &AtomicU64::new(0), LogFormat::Human, &mut written);
+        assert_eq!(written, b"before\nstopped\n");
     }
 
     #[test]

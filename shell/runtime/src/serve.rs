@@ -61,6 +61,7 @@ pub(crate) fn run_process(config: ServeConfig, backend: impl Backend) -> ExitRea
 
 /// Writes the last line of the log.
 pub(crate) fn report(reason: ExitReason) -> ExitReason {
+    logging::silence_other_threads();
     match &reason {
         ExitReason::Stopped => tracing::info!("{reason}"),
         _ => tracing::error!(exit_code = reason.code(), "{reason}"),
