@@ -7,11 +7,14 @@ use crate::damage::Flipped;
 use crate::draw::Draw;
 use crate::seam::{Seam, SeamStore};
 use packhorse_broker::{Command, Config, Input, NetworkOptions, Node, TransactionConfig};
-use packhorse_journal::sim::{Sim, SimDisk, When};
+use packhorse_journal::sim::{CrashMode, Sim, SimDisk, When};
 use packhorse_journal::{Checkpoints, DiskOp, FileName, JournalError, Options, Safeguards};
 use packhorse_model::{AddressRule, ConnectionId, Now, QueueName, Seed, ShardId};
 use packhorse_store::{Store, UncleanExit};
 use std::rc::Rc;
+
+/// The longest time for which a fault keeps a disk full.
+pub(crate) const MAX_DISK_FULL_US: u64 = 1_200_000;
 
 /// Wall time at the start of a run: 2026-01-01.
 const WALL_MS: i64 = 1_767_225_600_000;
@@ -305,7 +308,16 @@ impl Host {
         self.compacted = self.compacted();
         let Some(process) = self.process.take() else { return 0 };
         drop(process.node);
-        self.disk = Some(process.sim.clone().stop());
+        // A full disk may have no space for the last block. The event that frees space cannot run during this call.
+        let freed_us = process.sim.now().mono_us + MAX_DISK_FULL_US;
+        process.sim.with_log(|log| log.close());
+        while !process.sim.with_log(|log| log.settled()) {
+            assert!(process.sim.step(&mut |_, _, _| {}), "what was submitted never becomes durable");
+            if process.sim.now().mono_us > freed_us {
+                process.sim.with_disk(|disk| disk.set_free_bytes(None));
+            }
+        }
+        self.disk = Some(process.sim.disk().crash(CrashMode::Kill, 0));
         process.boot_us + process.sim.now().mono_us
     }
 

@@ -220,8 +220,9 @@ impl Shared<'_> {
                 let like = |failure: &&Failure| failure.faults.is_some() && failure.breach.code == breach.code;
                 let enough = self.lock().state.failures.iter().filter(like).count() >= MAX_SHRUNK_PER_CODE;
                 // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
-                let faults =
-                    if enough || breach.code == "dull" { None } else { shrink_faults(worker, &outcome, &breach.code)? };
+                // Each repetition of a hung run would take the whole timeout.
+                let is_futile = breach.code == "dull" || breach.what.starts_with(worker::HUNG);
+                let faults = if enough || is_futile { None } else { shrink_faults(worker, &outcome, &breach.code)? };
                 Some(Failure { seed, breach, faults })
             }
         };

@@ -15,6 +15,9 @@ use std::time::Duration;
 /// Seconds after which a run counts as hung. No run takes this long in any build profile.
 const HANG_TIMEOUT_S: u32 = 120;
 
+/// How the breach of a hung run begins.
+pub(super) const HUNG: &str = "the world hangs";
+
 /// Exit code of a worker whose run hangs.
 const EXIT_HUNG: i32 = 3;
 
@@ -134,7 +137,7 @@ impl Worker {
                 let status = child.wait()?;
                 self.process = None;
                 let why = match status.code() {
-                    Some(EXIT_HUNG) => format!("the world hangs: not through within {HANG_TIMEOUT_S} s"),
+                    Some(EXIT_HUNG) => format!("{HUNG}: it did not end within {HANG_TIMEOUT_S} s"),
                     _ => format!("the process ended with {status}"),
                 };
                 return Ok(Outcome::aborted(seed, why));

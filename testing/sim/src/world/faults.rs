@@ -272,7 +272,7 @@ impl World {
             }
             Kind::DiskFull => {
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
-                self.activate(fault, draw.range(150_000, 1_200_000), Recovery::Space);
+                self.activate(fault, draw.range(150_000, crate::host::MAX_DISK_FULL_US), Recovery::Space);
                 true
             }
             Kind::DiskFullAtStart => {

@@ -62,6 +62,12 @@ fn confirms_transactions_and_exchanges_hold_over_amqp_091() {
 }
 
 #[test]
+fn a_shutdown_on_a_full_disk_ends_when_space_returns() {
+    let verdict = run(&Settings::new(137));
+    assert!(verdict.breaches.is_empty(), "{:?}", verdict.breaches);
+}
+
+#[test]
 fn notes_change_nothing() {
     let noted = run(&Settings { notes: true, ..Settings::new(5) });
     assert_eq!(noted.digest, run(&Settings::new(5)).digest);
