@@ -86,6 +86,27 @@ test("queues, subscriptions, rules and bridges are defined, exported and importe
   await until("the import", async () => (await own()).max_bytes === 1 << 20);
 });
 
+test("editing a rule or a bridge keeps the fields that were not changed", async (t) => {
+  const [broker, depot] = [await Broker.start(t, { open: true }), await Broker.start(t, { name: "depot" })];
+  const rule = { from: "orders", to: ["parcels", "audit"], redirect: true };
+  await broker.api("PUT", "/forwards/copies", { ...rule, selector: "region = 'eu'" });
+  await broker.api("PUT", "/bridges/shipping", { peer: `amqp://${depot.amqp}`, include: ["letters"], window: 7, user: "admin", password: PASSWORD });
+  const ui = await Console.open(broker);
+  await ui.follow("Forwarding");
+  await ui.act("Edit", "Save", { Selector: "" });
+  const { selector, ...saved } = (await broker.api("GET", "/forwards")).forwards[0];
+  assert.deepEqual([selector ?? null, saved], [null, { name: "copies", ...rule }]);
+  await ui.follow("Network");
+  await ui.act("Edit", "Save", { Include: "letters\nparcels" });
+  await ui.sees("Password must not be empty", "[role=alert]");
+  await ui.inspect("edit-bridge");
+  await ui.submit("Save", { Password: PASSWORD });
+  const { include, window, user } = await broker.api("GET", "/bridges/shipping");
+  assert.deepEqual([include, window, user], [["letters", "parcels"], 7, "admin"]);
+  await broker.send("orders", { body: "saddle" });
+  assert.equal((await depot.hold("parcels", "driver")).message.body, "saddle");
+});
+
 test("a user gets the rights that the form shows, and a token is shown once", async (t) => {
   const broker = await Broker.start(t);
   const ui = await Console.open(broker, "admin");

@@ -2,10 +2,13 @@
 
 use super::{Action, FLAG, Input, Kind};
 use crate::console::form::{Fields, encode};
+use crate::console::visit::Visit;
+use crate::problem::Problem;
 use axum::http::Method;
 use packhorse_api::field;
-use packhorse_api::network::BridgeArguments;
-use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
+use packhorse_api::network::{Bridge, BridgeArguments};
+use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, ForwardPage, VhostArguments};
+use serde_json::Value;
 
 fn create(what: &str, list: &str, form: &Fields, inputs: impl IntoIterator<Item = Input>) -> Action {
     Action {
@@ -16,6 +19,23 @@ fn create(what: &str, list: &str, form: &Fields, inputs: impl IntoIterator<Item 
         back: "/console/exchanges".into(),
         ..Action::default()
     }
+}
+
+/// Fills the form that creates a definition with its `current` fields. The request replaces it, so it repeats them all.
+fn edit(what: &str, mut action: Action, current: &Value) -> Action {
+    action.inputs.retain(|input| input.kind != Kind::Parameter);
+    for input in &mut action.inputs {
+        input.value = match &current[input.name] {
+            Value::Null => continue,
+            Value::Bool(flag) => if *flag { "yes" } else { "no" }.into(),
+            Value::String(text) => text.clone(),
+            Value::Array(items) => Vec::from_iter(items.iter().filter_map(Value::as_str)).join("\n"),
+            number => number.to_string(),
+        };
+        action.body[input.name] = current[input.name].clone();
+    }
+    let title = format!("Edit the {what} {}", current["name"].as_str().unwrap_or_default());
+    Action { title, consequence: String::new(), button: "Save", ..action }
 }
 
 fn delete(what: &str, list: &str, query: &Fields, consequence: &str) -> Action {
@@ -120,6 +140,14 @@ pub(super) fn create_forward(form: &Fields) -> Action {
     }
 }
 
+pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
+    let (name, rules) = (visit.query.get("name"), visit.list_all::<ForwardPage>("/forwards?limit=1000").await?);
+    let missing = || Problem::not_found("unknown-path", format!("there is no forwarding rule {name:?}"));
+    let rule = rules.iter().find(|rule| rule.name == name).ok_or_else(missing)?;
+    let request = (Method::PUT, format!("/forwards/{}", encode(name)));
+    Ok(edit("forwarding rule", Action { request, ..create_forward(&visit.query) }, &packhorse_api::to_json(rule)))
+}
+
 pub(super) fn delete_forward(query: &Fields) -> Action {
     let action = delete("forwarding rule", "/forwards", query, "Messages that it has forwarded stay where they are.");
     Action { done: "Rule deleted", back: "/console/forwards".into(), ..action }
@@ -159,6 +187,18 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
         back: "/console/network".into(),
         ..create("a bridge", "/bridges", form, common.into_iter().chain(advanced.map(Input::advanced)))
     }
+}
+
+pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
+    let path = format!("/bridges/{}", encode(visit.query.get("name")));
+    let bridge: Bridge = visit.get(&path).await?;
+    let mut action = Action { request: (Method::PUT, path), ..create_bridge(&visit.query) };
+    // Reusing the stored password would send it to any peer that the form names.
+    for password in action.inputs.iter_mut().filter(|input| input.kind == Kind::Password) {
+        password.hint = "With a user, enter it again.";
+        password.required = !form.get(field!(BridgeArguments.user)).trim().is_empty();
+    }
+    Ok(edit("bridge", action, &packhorse_api::to_json(&bridge)))
 }
 
 pub(super) fn delete_bridge(query: &Fields) -> Action {
