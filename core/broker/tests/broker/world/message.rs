@@ -52,15 +52,18 @@ impl Msg {
         let mut out = Vec::with_capacity(self.length + 64);
         write_header(&mut out, self.durable, self.priority, self.ttl, None, None);
         out.extend_from_slice(&self.annotations);
-        let mut body = vec![0; self.length];
-        body[..8].copy_from_slice(&self.number.to_be_bytes());
-        // Bytes that tell their place.
-        for (at, byte) in body.iter_mut().enumerate().skip(8) {
-            *byte = (at as u64 ^ self.number ^ (at as u64 >> 8)) as u8;
-        }
-        write_data(&mut out, &body);
+        write_data(&mut out, &body(self.number, self.length));
         out
     }
+}
+
+/// The number, followed by bytes that depend on it and on their position. They repeat after 64 KiB.
+fn body(number: u64, length: usize) -> Vec<u8> {
+    let period = Vec::from_iter((0..length.min(1 << 16) as u64).map(|at| (at ^ number ^ (at >> 8)) as u8));
+    let mut body = period.repeat(length.div_ceil(period.len()));
+    body.truncate(length);
+    body[..8].copy_from_slice(&number.to_be_bytes());
+    body
 }
 
 /// The number in a message made by [`Msg`]; checks that its body is whole.
@@ -72,9 +75,9 @@ pub(crate) fn number_of(bytes: &[u8]) -> u64 {
         other => panic!("the body is a data section: {other:?}"),
     };
     let number = u64::from_be_bytes(data[..8].try_into().expect("eight bytes"));
-    for (at, byte) in data.iter().enumerate().skip(8) {
-        assert_eq!(*byte, (at as u64 ^ number ^ (at as u64 >> 8)) as u8, "message {number} differs at byte {at}");
-    }
+    let expected = body(number, data.len());
+    let difference = || data.iter().zip(&expected).position(|(found, expected)| found != expected);
+    assert!(data == expected, "message {number} differs at byte {:?}", difference());
     number
 }
 

@@ -103,13 +103,12 @@ fn fs_21_a_copied_data_directory_is_refused() {
     });
 }
 
-/// Moves 100,000 messages through 1,000 silent cuts, which only a timeout detects, and 1,000 connection resets.
-fn cut_during_transfers(seed: u64, persistent: bool) {
-    const CUTS: u64 = 2_000;
+/// Moves messages through `cuts`. Half are silent, so that only a timeout detects them, and half are connection resets.
+fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
     const PER_CUT: u64 = 50;
     run(seed, &bridged(8), |script| {
         let sender = producer(script, Q);
-        for cut in 0..CUTS {
+        for cut in 0..cuts {
             let (sent, stored) = (traffic(script.at(A)).sent_total, cut * PER_CUT + script.draw(0, PER_CUT - 1));
             (0..PER_CUT).for_each(|_| script.send_shaped(sender, Shape { persistent, ..Shape::default() }));
             eventually(script, "the lane reaches the next cut", |script| {
@@ -133,19 +132,15 @@ fn cut_during_transfers(seed: u64, persistent: bool) {
         await_counts(script, Q, (0, 0));
         let (connects, reclaimed) = (bridge(script).connects_total, traffic(script).reclaimed_total);
         println!("{connects} connections, {reclaimed} messages reclaimed and sent again");
-        assert!(reclaimed >= CUTS / 2, "the cuts hit transfers");
-        assert_fresh(&script.at(B).drain(Q), 0..CUTS * PER_CUT);
+        assert!(reclaimed >= cuts / 2, "the cuts hit transfers");
+        assert_fresh(&script.at(B).drain(Q), 0..cuts * PER_CUT);
     });
 }
 
 #[test]
-fn fs_71_a_thousand_cuts_lose_and_double_no_persistent_message() {
-    cut_during_transfers(71, true);
-}
-
-#[test]
-fn fs_71_a_thousand_cuts_lose_and_double_no_non_persistent_message() {
-    cut_during_transfers(710, false);
+fn fs_71_a_hundred_cuts_lose_and_double_no_message() {
+    cut_during_transfers(71, 200, true);
+    cut_during_transfers(710, 200, false);
 }
 
 #[test]
@@ -187,5 +182,17 @@ fn fs_80_a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
             await_counts(script, Q, (0, 0));
             assert_fresh(&script.at(B).drain(Q), 1..151);
         });
+    }
+}
+
+mod long {
+    #[test]
+    fn fs_71_a_thousand_cuts_lose_and_double_no_persistent_message() {
+        super::cut_during_transfers(71, 2_000, true);
+    }
+
+    #[test]
+    fn fs_71_a_thousand_cuts_lose_and_double_no_non_persistent_message() {
+        super::cut_during_transfers(710, 2_000, false);
     }
 }
