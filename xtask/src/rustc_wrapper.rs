@@ -1,7 +1,8 @@
-//! Compiles most test executables without optimization, while the libraries that they link stay optimized.
+//! Lints the workspace while it is compiled, and compiles most test executables without optimization.
 //!
-//! Most test code runs once, so optimizing it costs more time than it saves. Cargo profiles cannot distinguish the targets
-//! of a package, so the test steps make cargo call rustc through a copy of this program.
+//! A separate run of clippy would analyze all code again. Most test code runs once, so optimizing it costs more time than
+//! it saves, but cargo profiles cannot distinguish the targets of a package. The test steps therefore make cargo call the
+//! compiler through a copy of this program.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,8 +10,9 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::{env, fs, io};
 
-/// The file name under which this program acts as the wrapper.
-const NAME: &str = "rustc-wrapper";
+/// The file names under which this program acts as the wrapper. Cargo keeps separate artifacts for each.
+const PLAIN: &str = "rustc-wrapper";
+const LINTING: &str = "clippy-wrapper";
 
 /// Packages and test targets that stay optimized, because their test code (models, generic suites) dominates the run time.
 const OPTIMIZED: [&str; 5] = ["packhorse-amqp10", "packhorse-queue", "packhorse-store", "packhorse-disk", "broker"];
@@ -20,14 +22,21 @@ pub(crate) fn enable(cargo: &mut Command, target: &Path) -> Result<(), String> {
     // Copied once, before a build of the workspace replaces the running executable.
     static WRAPPER: OnceLock<io::Result<PathBuf>> = OnceLock::new();
     let wrapper = WRAPPER.get_or_init(|| install(&target.join("xtask"))).as_ref();
-    let wrapper = wrapper.map_err(|error| format!("cannot install {NAME} under {}: {error}", target.display()))?;
+    let wrapper =
+        wrapper.map_err(|error| format!("cannot install the compiler wrapper under {}: {error}", target.display()))?;
     cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
     Ok(())
 }
 
+/// Returns whether clippy is installed. Without it, rustup still has a program of this name, which fails.
+pub(crate) fn can_lint() -> bool {
+    Command::new("clippy-driver").arg("--version").output().is_ok_and(|output| output.status.success())
+}
+
 fn install(folder: &Path) -> io::Result<PathBuf> {
+    let name = if can_lint() { LINTING } else { PLAIN };
     // Another run may be executing the previous copy, so it is replaced and not overwritten.
-    let (copy, wrapper) = (folder.join(format!("{NAME}.{}", std::process::id())), folder.join(NAME));
+    let (copy, wrapper) = (folder.join(format!("{name}.{}", std::process::id())), folder.join(name));
     fs::create_dir_all(folder)?;
     fs::copy(env::current_exe()?, &copy)?;
     fs::rename(copy, &wrapper)?;
@@ -36,14 +45,22 @@ fn install(folder: &Path) -> io::Result<PathBuf> {
 
 /// Returns whether cargo started this process as the wrapper.
 pub(crate) fn is_current_process() -> bool {
-    env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(NAME))
+    is_named(PLAIN) || is_named(LINTING)
 }
 
-/// Replaces this process with `rustc`. Returns only on failure.
+fn is_named(name: &str) -> bool {
+    env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
+}
+
+/// Replaces this process with the compiler. Returns only on failure.
 pub(crate) fn run(rustc: &str, arguments: &[String]) -> Result<(), String> {
     let is_test = arguments.iter().any(|argument| argument == "--test");
     let names = ["CARGO_PKG_NAME", "CARGO_CRATE_NAME"].map(env::var);
     let optimized = !is_test || names.iter().flatten().any(|name| OPTIMIZED.contains(&name.as_str()));
-    let error = Command::new(rustc).args(arguments).args((!optimized).then_some("-Copt-level=0")).exec();
-    Err(format!("cannot start {rustc}: {error}"))
+    // A lint fails the step `clippy`, and must not keep the tests from running.
+    let (program, linting) =
+        if is_named(LINTING) { ("clippy-driver", &[rustc, "--cap-lints=warn"][..]) } else { (rustc, &[][..]) };
+    let error =
+        Command::new(program).args(linting).args(arguments).args((!optimized).then_some("-Copt-level=0")).exec();
+    Err(format!("cannot start {program}: {error}"))
 }

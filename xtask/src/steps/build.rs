@@ -21,15 +21,18 @@ pub(super) const WORKSPACE: [&str; 3] = [
 /// Adds fault injection to the `packhorse` binary. No crate under `core/` has to be compiled again for it.
 const FAULT_INJECTION: [&str; 2] = ["--features", "packhorse/planted,packhorse/failpoints"];
 
+/// Reports the lints that the test builds have found, and lints the configurations that they lack.
 pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
-    if !context.cargo("clippy-version", &["clippy", "--version"])?.ok {
+    if !rustc_wrapper::can_lint() {
         return context.missing("clippy", "rustup component add clippy");
     }
-    let with_test_features = [&WORKSPACE[..], &FAULT_INJECTION, &["--all-targets"]].concat();
+    for built in [context.built()?, &Built::with_fault_injection(context)?] {
+        built.warnings.clone().map_or(Ok(()), Err)?;
+    }
     // `--examples` keeps the development dependencies selected.
     let as_released = vec!["--workspace", "--bin", "packhorse", "--examples"];
     let benchmark_clients = vec!["--manifest-path", "testing/bench/clients/Cargo.toml", "--target-dir", "target"];
-    for targets in [with_test_features, as_released, benchmark_clients] {
+    for targets in [as_released, benchmark_clients] {
         let arguments = [&["clippy", "--quiet"], &targets[..], &["--", "-D", "warnings"]].concat();
         context.cargo("clippy", &arguments)?.succeeded()?;
     }
@@ -42,6 +45,8 @@ pub(super) struct Built {
     pub(super) tests: BTreeMap<PathBuf, String>,
     /// Name of a binary or example → its path and package name.
     programs: BTreeMap<String, (PathBuf, String)>,
+    /// The diagnostics, if any crate has warnings. Cargo repeats those of unchanged crates.
+    warnings: Option<String>,
 }
 
 impl Built {
@@ -64,13 +69,18 @@ impl Built {
         let packages: BTreeMap<&str, &str> =
             context.metadata.members().map(|package| (package.id.as_str(), package.name.as_str())).collect();
         let built = Built::parse(&finished.output, &packages);
-        finished.output = finished.output.split_inclusive('\n').filter(|line| !line.starts_with('{')).collect();
-        finished.succeeded().map(|_| built)
+        finished.output = finished
+            .output
+            .split_inclusive('\n')
+            .filter(|line| !line.starts_with('{') && !line.starts_with("   Compiling "))
+            .collect();
+        let warnings = has_warnings(&finished.output).then(|| finished.tail());
+        finished.succeeded().map(|_| Built { warnings, ..built })
     }
 
     /// Takes the artifacts out of cargo's JSON lines; `packages` maps ids to names.
     fn parse(output: &str, packages: &BTreeMap<&str, &str>) -> Built {
-        let mut built = Built { tests: BTreeMap::new(), programs: BTreeMap::new() };
+        let mut built = Built { tests: BTreeMap::new(), programs: BTreeMap::new(), warnings: None };
         for message in output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
             let (Some(id), Some(path), Some(name)) =
                 (message["package_id"].as_str(), message["executable"].as_str(), message["target"]["name"].as_str())
@@ -93,9 +103,20 @@ impl Built {
     }
 }
 
+/// Looks for cargo's count of a crate's warnings. Its own warnings, such as a repeated download, do not count.
+fn has_warnings(output: &str) -> bool {
+    output.lines().any(|line| line.contains("warning") && line.contains(") generated "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_warnings_of_a_crate_count() {
+        assert!(has_warnings("warning: unused import\nwarning: `xtask` (bin \"xtask\" test) generated 1 warning\n"));
+        assert!(!has_warnings("warning: spurious network error (3 tries remaining)\n"));
+    }
 
     #[test]
     fn artifacts_are_sorted_into_tests_and_programs() {
