@@ -46,6 +46,10 @@ impl Finished {
 pub(crate) fn cargo(root: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsStr::new("cargo").to_owned()));
     command.current_dir(root);
+    // Huge pages in rustc's allocator save about a tenth of its time. Other systems would warn about the options.
+    if Path::new("/sys/kernel/mm/transparent_hugepage").exists() && std::env::var_os("MALLOC_CONF").is_none() {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     command
 }
 
