@@ -57,8 +57,9 @@ impl Built {
 
     /// Builds the broker that accepts failpoints and planted faults, without replacing the ordinary binary.
     pub(super) fn with_fault_injection(context: &Context) -> Result<Built, String> {
-        let mut cargo = crash::planted_cargo("build", &context.root, &context.metadata.target);
-        cargo.args(FAULT_INJECTION).args(["--bin", "packhorse", "--test", "planted"]);
+        let mut cargo = crash::planted_cargo("test", &context.root, &context.metadata.target);
+        // An integration test also builds the binary of its package.
+        cargo.args(FAULT_INJECTION).args(["--no-run", "--lib", "--test", "planted"]);
         Built::run(context, &mut cargo, "build-failpoints")
     }
 

@@ -97,7 +97,8 @@ pub(super) fn failpoints(context: &mut Context) -> Result<Outcome, String> {
     let injecting = Built::with_fault_injection(context)?;
     let scenarios = suites(context, built).filter(Suite::needs_failpoints);
     let (broker, package) = injecting.program("packhorse")?;
-    let of_binary = suites(context, &injecting).filter(|suite| suite.package.name == package);
+    let of_binary =
+        suites(context, &injecting).filter(|suite| [package, "packhorse-runtime"].contains(&&*suite.package.name));
     let results = scenarios.chain(of_binary).map(|suite| suite.run(context, broker, Mode::Normal)).collect();
     sum(context, results)
 }
