@@ -113,3 +113,20 @@ fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
         assert_eq!(world.counts("q").0, 5);
     });
 }
+
+#[test]
+fn a_revoked_right_ends_the_requests_of_an_open_connection() {
+    const REPLIES: &str = "r=send,receive,create";
+    each(|world| {
+        schedule(world);
+        world.set_users(users(&[("ann", &format!("ActiveMQ.#=send q=browse,manage {REPLIES}"))]));
+        let (ann, browse) = (world.stomp("login:ann passcode:secret"), format!("{ACTION}:BROWSE reply-to:r"));
+        ann.expect(world, &format!("SUBSCRIBE id:0 destination:r; {browse}"), "x");
+        world.set_users(users(&[("ann", &format!("ActiveMQ.#=send {REPLIES}"))]));
+        ann.expect(world, &format!("{browse}; {ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
+        world.set_users(users(&[("ann", &format!("q=browse,manage {REPLIES}"))]));
+        ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:2"), "ERROR 2");
+        world.pass(10_000);
+        assert_eq!(world.counts("q").0, 5);
+    });
+}

@@ -48,6 +48,25 @@ fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_
 }
 
 #[test]
+fn a_rule_copies_each_row_once_despite_a_kill() {
+    let Some(site) = Site::new() else { return };
+    let mut broker = site.start();
+    for (queue, copy, commits) in [("q", "q-copy", true), ("r", "r-copy", false)] {
+        broker.done(&["forward", "create", queue, "--from", queue, "--to", copy]);
+        // The AMQP string "110".
+        let pause = site.pause_at("INSERT ON packhorse.ref", "position('\\xa103313130' IN NEW.bytes) > 0");
+        send(&site, queue, 120);
+        pause.interrupt(commits, || broker.kill());
+        broker = site.start();
+        for queue in [queue, copy] {
+            until("the outbox", || site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(120));
+            assert_eq!(broker.queue(queue)["depth"], 120, "{queue}");
+            assert_eq!(receive(&broker, queue, 120), numbers(1..=120));
+        }
+    }
+}
+
+#[test]
 fn the_outbox_guide_works_and_bad_sends_are_refused() {
     let Some(site) = Site::new() else { return };
     let (broker, server) = (site.start(), &site.server);

@@ -56,5 +56,8 @@ fn a_user_hears_nothing_about_hidden_destinations() {
         ann.events(world);
         let topics = Vec::from_iter(ann.messages().iter().map(|message| message.destination.to_string()));
         assert_eq!(topics, ["topic://ActiveMQ.Advisory.NoConsumer.Topic.a"]);
+        world.set_users(users(&[("ann", "ActiveMQ.Advisory.#=receive"), ("root", "admin")]));
+        root.expect(world, "SUBSCRIBE id:2 destination:a", "");
+        assert_eq!(ann.events(world), "");
     });
 }
