@@ -88,7 +88,7 @@ test("queues, subscriptions, rules and bridges are defined, exported and importe
 
 test("editing a rule or a bridge keeps the fields that were not changed", async (t) => {
   const [broker, depot] = [await Broker.start(t, { open: true }), await Broker.start(t, { name: "depot" })];
-  const rule = { from: "orders", to: ["parcels", "audit"], redirect: true };
+  const rule = { from: "queue://orders", to: ["queue://parcels", "queue://audit"], redirect: true };
   await broker.api("PUT", "/forwards/copies", { ...rule, selector: "region = 'eu'" });
   await broker.api("PUT", "/bridges/shipping", { peer: `amqp://${depot.amqp}`, include: ["letters"], window: 7, user: "admin", password: PASSWORD });
   const ui = await Console.open(broker);
