@@ -73,6 +73,8 @@ pub struct Manager {
     board: Option<Board>,
     /// The branches that were offered. Another connection may still be associated with them.
     shared: BTreeSet<u64>,
+    /// A single broker has refused `recover` on this connection. Only a failed store explains that, so it must exit.
+    expects_exit: bool,
     next_at: u64,
     interval_us: u64,
 }
@@ -92,6 +94,7 @@ impl Manager {
             tx: 0,
             board,
             shared: BTreeSet::new(),
+            expects_exit: false,
             next_at: 0,
             interval_us,
         }
@@ -141,7 +144,7 @@ impl Manager {
         let tx = self.tx;
         let state = std::mem::replace(&mut self.state, State::Idle);
         match (state, said) {
-            (State::Recovering(mut found), Said::Code(0, page, more)) => {
+            (State::Recovering(mut found), Said::Code(0, page, more)) if !self.expects_exit => {
                 found.extend(page);
                 if more {
                     self.state = State::Recovering(found);
@@ -149,8 +152,9 @@ impl Manager {
                 }
                 self.recovered(&found, around);
             }
-            // XAER_RMFAIL: the list would lack the branches of an unreachable node.
-            (State::Recovering(_), Said::Code(-7, ..)) if around.books.cluster.exists => {
+            // XAER_RMFAIL: the store has failed, or the list would lack the branches of an unreachable node.
+            (State::Recovering(_), Said::Code(-7, ..)) => {
+                self.expects_exit = !around.books.cluster.exists;
                 self.state = State::Recovering(Vec::new());
                 self.next_at = around.now_us + RETRY_US;
                 return Ok(());
@@ -402,6 +406,7 @@ impl Manager {
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
+        self.expects_exit = false;
         self.state = State::Recovering(Vec::new());
         self.withdraw();
         self.controller.lost();
