@@ -7,6 +7,9 @@ use packhorse_model::{EntryKey, Map, QueueId};
 use packhorse_store::LoadLarge;
 use std::collections::VecDeque;
 
+/// How many reads of bodies may run before each part of a large message.
+const BODY_READS_PER_PART: usize = 8;
+
 /// What a read is for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
@@ -77,10 +80,19 @@ impl Reads {
         self.insert(Read { is_retry: true, ..read });
     }
 
-    /// Pages go ahead of bodies, because a block may be waiting.
+    /// Pages go first, because a block may be waiting. A large message asks for one part after another, so it would wait
+    /// for the whole queue once per part, and so would the messages behind it.
     fn insert(&mut self, read: Read) {
         let is_page = |read: &&Read| matches!(read.purpose, Purpose::Page { .. });
-        let at = if is_page(&&read) { self.queue.iter().take_while(is_page).count() } else { self.queue.len() };
+        let is_body = |read: &&Read| matches!(read.purpose, Purpose::Bodies { .. });
+        let at = match read.purpose {
+            Purpose::Page { .. } => self.queue.iter().take_while(is_page).count(),
+            Purpose::Large { .. } => {
+                self.queue.len()
+                    - self.queue.iter().rev().take_while(is_body).count().saturating_sub(BODY_READS_PER_PART)
+            }
+            Purpose::Bodies { .. } => self.queue.len(),
+        };
         self.queue.insert(at, read);
     }
 
@@ -108,5 +120,26 @@ impl Reads {
             }
         }
         !self.is_blocking()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_model::LargeId;
+
+    #[test]
+    fn parts_of_large_messages_take_turns_with_a_backlog_of_bodies() {
+        let mut reads = Reads::default();
+        (0..1000).for_each(|read| reads.push(Purpose::Bodies { job: 0, read }, DiskOp::Measure));
+        for token in 0..3 {
+            let load = LoadLarge { token, id: LargeId(1), offset: 0, length: 1 };
+            reads.push(Purpose::Large { shard: 0, load }, DiskOp::Measure);
+        }
+        let parts = std::iter::from_fn(|| reads.pop()).enumerate().filter_map(|(at, read)| match read.purpose {
+            Purpose::Large { load, .. } => Some((load.token, at)),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(parts), [(0, 8), (1, 17), (2, 26)]);
     }
 }
