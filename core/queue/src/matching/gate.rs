@@ -125,9 +125,14 @@ impl Gate {
 pub struct Borrowed<'a>(pub &'a IndexedEntries);
 
 impl Borrowed<'_> {
-    /// Returns the lender of each run of such entries.
+    /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may wait for them.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
-        self.0.origins().iter_from(0).filter_map(|run| Origin::lender(&run.tag))
+        let has_damage = self.0.any_damaged().is_some();
+        let is_damaged = move |sequence| has_damage && matches!(self.0.find_live(sequence), Some((.., State::Damaged)));
+        self.0
+            .origins()
+            .iter_from(0)
+            .filter_map(move |run| Origin::lender(&run.tag).filter(|_| !run.keys().all(is_damaged)))
     }
 
     /// Returns a lender's first entry that no consumer or transaction holds, and whether it is known to be in a group.

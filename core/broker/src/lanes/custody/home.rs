@@ -8,6 +8,7 @@ use crate::lanes::passage::{Flow, Intake, Lending, Scope};
 use crate::mail::Service;
 use packhorse_lane::wire::CustodyReport;
 use packhorse_model::{BrokerId, Sequence};
+use packhorse_queue::entry::State;
 use packhorse_queue::{Borrowed, Queue, Serving};
 use std::cmp::Reverse;
 
@@ -208,7 +209,8 @@ impl Home {
     fn hand_over(&self, visit: &mut Visit<'_, '_>, loans: &Loans, successor: BrokerId, below: Sequence) -> bool {
         let Some(queue) = visit.env.queue() else { return false };
         let is_ready = visit.heard(successor).takes_over && !is_held_elsewhere(visit, loans, successor);
-        let first = queue.entries(0).next().map(|entry| entry.sequence).into_iter().chain(queue.first_paged(0)).min();
+        let first = queue.entries(0).find(|entry| entry.state != State::Damaged);
+        let first = first.map(|entry| entry.sequence).into_iter().chain(queue.first_paged(0)).min();
         let pushes = is_ready && !(visit.env.shared.draining && visit.is_bridged());
         visit.gate.serving = Serving::Paused;
         for pairing in visit.nodes_mut() {

@@ -114,6 +114,40 @@ fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
 }
 
 #[test]
+fn a_lent_message_that_is_damaged_holds_back_no_later_one() {
+    for (home, address) in [("", "q"), ("a", "q"), ("a", EXCLUSIVE)] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", home)]);
+            let owner = Consumer::new(mesh, B, address, 1);
+            send(mesh, A, "q", [grouped(0, "g").length(1_200_000)]);
+            mesh.pass(500);
+            assert_eq!(owner.numbers(mesh), [0]);
+            mesh[B].errors_expected = true;
+            mesh[B].memory.cut_large_files(300_000);
+            mesh[B][owner.c].close();
+            send(mesh, A, "q", (1..5).map(|n| grouped(n, "g")));
+            assert_eq!(mesh.consume(C, address, 2_000), fresh(1..5), "{home} {address}");
+            assert_eq!(mesh[B].queue("q").counters.damaged, 1);
+        });
+    }
+}
+
+#[test]
+fn a_home_moves_without_its_damaged_message() {
+    clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
+        send(mesh, A, "q", [Msg::new(0).length(1_200_000), Msg::new(1)]);
+        mesh[A].errors_expected = true;
+        mesh[A].memory.cut_large_files(300_000);
+        mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
+        mesh.pass(1_000);
+        fill(mesh, B, 2..5);
+        assert_eq!(mesh.consume(C, "q", 2_000), fresh(1..5));
+        assert_eq!(mesh[A].queue("q").counters.damaged, 1);
+    });
+}
+
+#[test]
 fn a_partition_makes_no_second_owner() {
     clusters(|mesh| {
         declare(mesh, &[]);
