@@ -257,7 +257,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&id).filter(|_| code / 100 == 4) else {
             return self.fail(broker, (code, name), why, (class, method));
         };
-        channel.shut(broker, &mut self.shared, CloseReason::Clean);
+        channel.shut(broker, &mut self.shared, CloseReason::Stolen);
         self.shared.warn(broker, &Error::new(ErrorKind::Invalid, why));
         self.shared.write(id, Method::ChannelClose { code, text: &format!("{name} - {why}"), class, method });
     }

@@ -352,7 +352,7 @@ impl Consumers {
         shared.streaming.take_if(|link| *link == terms.link);
         pump.control_consumer(broker, Control::RevokeCredit);
         // Later messages may have reached the client's next connection, so these must not pass for first deliveries.
-        let is_lost = reason == CloseReason::Lost;
+        let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
         pump.control_consumer(broker, if is_lost { Control::AbandonPending } else { Control::ReturnPending });
         let reason = match (reason, terms.unacked) {
             // The messages return flagged, but without using an attempt.

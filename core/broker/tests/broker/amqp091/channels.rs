@@ -55,6 +55,20 @@ fn a_global_prefetch_spans_the_consumers() {
 }
 
 #[test]
+fn assigned_but_unsent_messages_return_flagged_after_an_error() {
+    for (command, code, expected) in [("close", "", "b"), ("ack 9", "406", "*b"), ("open", "504", "*b")] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "queue a; queue b; qos 1 +global; consume a; consume b", "");
+            c.expect(world, "send - a a", "a");
+            c.expect(world, "send - b b", "");
+            c.expect(world, command, code);
+            Rabbit::connect(world).drain(world, "b", expected);
+        });
+    }
+}
+
+#[test]
 fn get_sees_what_the_channel_has_sent_and_returned() {
     each(|world| {
         let mut c = Rabbit::connect(world);
