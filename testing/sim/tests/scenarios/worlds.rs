@@ -54,8 +54,9 @@ fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
 fn confirms_transactions_and_exchanges_hold_over_amqp_091() {
     // In 108, a lost connection is assigned messages while its last acknowledgements are flushed.
     // In 160, a mandatory message arrives while its queue is being deleted.
+    // In 813, the disk fails during a shutdown that has already released an unsent message.
     // In cluster seed 1396, a home moves to a node whose consumer holds all of its messages.
-    for seed in (1..=4).flat_map(|seed| [seed, CLUSTER_SEEDS + seed]).chain([108, 160, CLUSTER_SEEDS + 1396]) {
+    for seed in (1..=4).flat_map(|seed| [seed, CLUSTER_SEEDS + seed]).chain([108, 160, 813, CLUSTER_SEEDS + 1396]) {
         let verdict = run(&Settings::new(AMQP091_SEEDS + seed));
         assert!(verdict.breaches.is_empty(), "seed {}: {:?}", AMQP091_SEEDS + seed, verdict.breaches);
     }
