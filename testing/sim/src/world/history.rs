@@ -41,6 +41,12 @@ impl History<'_> {
         self.put(&Event::Node { broker: &self.hosts[host].name, change });
     }
 
+    /// Records a crash or failure. During a shutdown, which has already released unsent messages, it counts as an exit.
+    pub(super) fn end(&mut self, host: usize, change: BrokerChange) {
+        let is_stopping = self.hosts[host].process.as_ref().is_some_and(|process| process.stopping.is_some());
+        self.change(host, if is_stopping { BrokerChange::Exit(None) } else { change });
+    }
+
     /// Records a measurement of a broker, which the checker compares with the bound `most`.
     pub(super) fn gauge(&mut self, kind: &str, host: usize, value: u64, most: u64) {
         let target = &self.hosts[host].name;

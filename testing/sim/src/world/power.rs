@@ -28,18 +28,12 @@ impl World {
         if !self.hosts[host].is_up() {
             return false;
         }
-        self.record_end(host, BrokerChange::Kill);
+        self.history().end(host, BrokerChange::Kill);
         self.terminate(host, end);
         self.hosts[host].with_disk(damage);
         let wait = self.draw.range(2_000, 80_000);
         self.start_in(host, wait);
         true
-    }
-
-    /// A shutdown releases unsent messages as soon as it begins, so the history must show one that was cut short.
-    fn record_end(&mut self, host: usize, change: BrokerChange) {
-        let is_stopping = self.hosts[host].process.as_ref().is_some_and(|process| process.stopping.is_some());
-        self.history().change(host, if is_stopping { BrokerChange::Exit(None) } else { change });
     }
 
     /// Terminates a broker as a script has requested.
@@ -53,7 +47,7 @@ impl World {
 
     /// Handles a broker's exit after a store failure. That is a breach unless a disk fault explains it.
     pub(super) fn exit_failed(&mut self, host: usize, what: &str) {
-        self.record_end(host, BrokerChange::Exit(Some(70)));
+        self.history().end(host, BrokerChange::Exit(Some(70)));
         self.exits.push(70);
         self.collect_disk_faults(host);
         if !self.has_disk_fault(host) {
