@@ -11,6 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+/// Artemis completes a drain asynchronously, which can cancel the credit of the next one. So an empty result is checked
+/// again after this pause.
+const ARTEMIS_DRAIN_PAUSE: Duration = Duration::from_millis(100);
+
 /// Receives messages from one address.
 ///
 /// As a [`Stream`] it yields the results of [`Consumer::receive`]. The stream ends when the consumer is closed, and
@@ -120,6 +124,17 @@ impl Consumer {
         if let Some(delivery) = self.try_receive()? {
             return Ok(Some(delivery));
         }
+        let next = self.receive_after_drain().await?;
+        let is_artemis =
+            |state: &mut State| state.machine.broker().product.as_ref().is_some_and(|name| name.contains("artemis"));
+        if next.is_some() || !self.link.owned.shared.with(is_artemis) {
+            return Ok(next);
+        }
+        tokio::time::sleep(ARTEMIS_DRAIN_PAUSE).await;
+        self.receive_after_drain().await
+    }
+
+    async fn receive_after_drain(&self) -> Result<Option<Delivery>> {
         self.link.owned.shared.with(|state| state.machine.pull(self.link.owned.key));
         self.drain().await?;
         // A buffered message is held back while the connection is stopped or the session commits.

@@ -21,9 +21,8 @@ macro_rules! cases {
     };
 }
 
-const COMMON: &[Case] =
-    cases!(common: pipelining, content, outcomes, recover, listener, byte_limit, streaming, named_replies, restart);
-const ARTEMIS: &[Case] = cases!(jms: transactions, selector, browser, topic, durable, shared, delay, temporary_replies);
+const COMMON: &[Case] = cases!(common: pipelining, content, outcomes, recover, listener, byte_limit, streaming, named_replies, temporary_replies, restart);
+const ARTEMIS: &[Case] = cases!(jms: transactions, selector, browser, topic, durable, shared, delay);
 const RABBITMQ: &[Case] = cases!(common: refusals);
 
 /// A foreign broker, which is killed when this is dropped.

@@ -219,6 +219,9 @@ impl Consumer {
 
     /// Issues credit, or proceeds with closing. A closing link stays attached while the session `is_busy`.
     pub(super) fn advance(&mut self, cx: &mut Context, is_busy: bool) {
+        if let Some(id) = self.link.attached() {
+            self.credit.repeat_drain_if_due(cx, id);
+        }
         let holds_seen = self.terminus.acquires() && self.unsettled.len() > 0;
         let is_needed = is_busy || holds_seen || self.unsettled.awaits_confirms() || self.inbox.is_streaming();
         match self.link.state {
@@ -253,7 +256,7 @@ impl Consumer {
         if self.is_full() || self.is_quiet(cx, id) {
             cx.finish_all(self.queued_drains.drain(..), &Ok(Reply::Done));
         } else if !self.queued_drains.is_empty() {
-            self.credit.drain(cx.engine(), id);
+            self.credit.drain(cx, id);
             self.sent_drains.append(&mut self.queued_drains);
             self.flow = Flow::Draining;
         }
@@ -269,7 +272,7 @@ impl Consumer {
         let Some(id) = self.link.attached() else { return true };
         self.set_flow(Flow::Stopping);
         self.inbox.discard_unseen(&mut self.unwanted);
-        self.credit.drain(cx.engine(), id);
+        self.credit.drain(cx, id);
         self.is_quiet(cx, id)
     }
 

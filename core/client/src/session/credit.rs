@@ -1,11 +1,14 @@
 //! A consumer's link credit: prefetch in messages and bytes, explicit requests and drains.
 
 use super::ConsumerOptions;
+use super::context::Context;
 use super::inbox::Inbox;
 use packhorse_amqp10::engine::{Connection, LinkId};
 
 /// Keeps differences between delivery-counts unambiguous.
 const MAX_CREDIT: u32 = 1 << 30;
+/// Artemis ignores a drain that arrives just after it has answered the previous one, so other brokers are asked again.
+const DRAIN_REPEAT_MS: u64 = 250;
 
 #[derive(Default)]
 pub(super) struct Credit {
@@ -13,6 +16,8 @@ pub(super) struct Credit {
     pub(super) requested: u32,
     /// The highest delivery-count that the broker was ever allowed. Lowered credit may still be in use up to there.
     limit: u32,
+    /// When to repeat the drain if it is still unanswered.
+    pub(super) repeat_ms: Option<u64>,
 }
 
 impl Credit {
@@ -44,12 +49,23 @@ impl Credit {
     }
 
     /// Asks the broker to use up or return all outstanding credit.
-    pub(super) fn drain(&mut self, engine: &mut Connection, link: LinkId) {
-        let credit = self.outstanding(engine, link);
-        if credit > 0 && !engine.draining(link) {
-            self.grant(engine, link, credit);
-            let _ = engine.drain(link);
+    pub(super) fn drain(&mut self, cx: &mut Context, link: LinkId) {
+        let credit = self.outstanding(cx.engine(), link);
+        if credit > 0 && !cx.engine().draining(link) {
+            self.grant(cx.engine(), link, credit);
+            self.send_drain(cx, link);
         }
+    }
+
+    pub(super) fn repeat_drain_if_due(&mut self, cx: &mut Context, link: LinkId) {
+        if self.repeat_ms.take_if(|at_ms| *at_ms <= cx.now_ms).is_some() && cx.engine().draining(link) {
+            self.send_drain(cx, link);
+        }
+    }
+
+    fn send_drain(&mut self, cx: &mut Context, link: LinkId) {
+        let _ = cx.engine().drain(link);
+        self.repeat_ms = (!cx.is_packhorse()).then_some(cx.now_ms + DRAIN_REPEAT_MS);
     }
 
     /// Returns how many more deliveries may arrive.

@@ -171,8 +171,10 @@ impl Machine {
             .values()
             .flat_map(|session| session.producers.values())
             .filter_map(|producer| producer.deadline_ms(self.cx.now_ms));
+        let consumers = self.sessions.values().flat_map(|session| session.consumers.values());
+        let drains = consumers.filter_map(|consumer| consumer.credit.repeat_ms).filter(|at_ms| *at_ms > self.cx.now_ms);
         let heartbeat = self.cx.client.next_deadline().filter(|_| self.transport != Transport::Offline);
-        sends.chain(heartbeat).chain(self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms)).min()
+        sends.chain(drains).chain(heartbeat).chain(self.cx.oldest_request().map(|(_, deadline_ms)| deadline_ms)).min()
     }
 
     /// Applies timeouts and produces the output that is due. Call it also while there is no connection.

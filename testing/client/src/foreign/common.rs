@@ -114,7 +114,11 @@ pub(super) async fn named_replies(target: Target) -> Result<()> {
         .await
 }
 
-pub(super) async fn echo(target: &Target, requester: Requester) -> Result<()> {
+pub(super) async fn temporary_replies(target: Target) -> Result<()> {
+    echo(&target, target.options.connect().await?.requester(&target.queue).await?).await
+}
+
+async fn echo(target: &Target, requester: Requester) -> Result<()> {
     let session = target.session(AckMode::Auto).await?;
     let serve = async {
         let request = session.consumer(&target.queue).await?.receive().await?;
@@ -153,7 +157,6 @@ pub(super) async fn refusals(target: Target) -> Result<()> {
         session().await?.consumer_with(&target.queue, options().selector("size > 2")).await.err(),
         session().await?.consumer_with(&target.queue, options().subscription(Subscription::shared("s"))).await.err(),
         session().await?.producer("topic://news").await.err(),
-        session().await?.temporary_consumer().await.err(),
         session().await?.browser(&target.queue).await.err(),
         session().await?.producer(&target.queue).await?.send(delayed).await.err(),
     ];

@@ -39,12 +39,15 @@ pub(super) async fn selector(target: Target) -> Result<()> {
 pub(super) async fn browser(target: Target) -> Result<()> {
     target.fill(0..30).await?;
     let session = target.session(AckMode::Auto).await?;
-    let (browser, mut seen) = (session.browser_with(&target.queue, prefetch(8)).await?, Vec::new());
-    while let Some(message) = browser.next().await? {
-        seen.push(number(&message));
+    // An early end depends on the timing within the broker.
+    for window in (1..=8).cycle().take(80) {
+        let (browser, mut seen) = (session.browser_with(&target.queue, prefetch(window)).await?, Vec::new());
+        while let Some(message) = browser.next().await? {
+            seen.push(number(&message));
+        }
+        browser.close().await?;
+        assert_eq!(seen, Vec::from_iter(0..30));
     }
-    browser.close().await?;
-    assert_eq!(seen, Vec::from_iter(0..30));
     assert_eq!(take(&session.consumer(&target.queue).await?, 30).await?, with_count(0..30, 1));
     Ok(())
 }
@@ -100,8 +103,4 @@ pub(super) async fn delay(target: Target) -> Result<()> {
     assert_eq!(take(&consumer, 2).await?, with_count(0..2, 1));
     assert!(start.elapsed() > Duration::from_millis(2900));
     Ok(())
-}
-
-pub(super) async fn temporary_replies(target: Target) -> Result<()> {
-    super::common::echo(&target, target.options.connect().await?.requester(&target.queue).await?).await
 }
