@@ -1,6 +1,6 @@
 //! How long a shard stalls while a consumer returns messages to a deep queue in random order.
 
-use super::broker::{Broker, numbered};
+use super::broker::{Broker, expect};
 use super::{Options, Part, Result, Results};
 use crate::stats::print_target;
 use crate::system::System;
@@ -49,11 +49,10 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
 
     let mut expected: Vec<u32> = returned.iter().map(|(number, _)| *number).chain(held_count..count).collect();
     expected.sort_unstable();
-    let browser = broker.session().await?.browser(QUEUE).await?;
+    // A browser would also show the messages that are still held.
+    let second = broker.session().await?.consumer(QUEUE).await?;
     for number in expected {
-        if browser.next().await?.is_none_or(|delivery| delivery.body() != numbered(number, size).body()) {
-            return Err(format!("message {number} is not at its position in the queue").into());
-        }
+        expect(&second, number).await?;
     }
     Ok(())
 }
