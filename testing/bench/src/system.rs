@@ -142,8 +142,7 @@ impl System {
             }
             System::Peer { script, name, settings: own } => {
                 let data = dir.join("data");
-                // Free a moment ago; a peer that takes several ports counts up from it.
-                let port = free_port()?;
+                let port = free_ports()?;
                 let data_name = data.to_string_lossy().into_owned();
                 let told = text(Command::new(script).envs([own, settings].concat()).args([
                     "start",
@@ -277,9 +276,11 @@ pub(crate) fn text(command: &mut Command) -> Result<String, String> {
     String::from_utf8(output.stdout).map_err(|_| format!("{name} printed no text"))
 }
 
-fn free_port() -> Result<u16, String> {
-    let listener = TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
-    Ok(listener.local_addr().map_err(|e| e.to_string())?.port())
+/// Returns the first of ten free ports, because a peer may use several. Outgoing connections take higher ones.
+fn free_ports() -> Result<u16, String> {
+    let are_free = |first: &u16| (*first..first + 10).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    let lowest = 21_000 + (std::process::id() % 800) as u16 * 10;
+    (lowest..30_000).step_by(10).find(are_free).ok_or(format!("no ten adjacent ports are free from {lowest} to 30000"))
 }
 
 /// `amqp://NAME:PASSWORD@HOST:PORT` in its parts.
