@@ -1,6 +1,6 @@
 //! How long a shard stalls while a consumer returns messages to a deep queue in random order.
 
-use super::broker::{Broker, expect};
+use super::broker::{Broker, numbered};
 use super::{Options, Part, Result, Results};
 use crate::stats::print_target;
 use crate::system::System;
@@ -52,7 +52,10 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     // A browser would also show the messages that are still held.
     let second = broker.session().await?.consumer(QUEUE).await?;
     for number in expected {
-        expect(&second, number).await?;
+        let next = second.receive_timeout(Duration::from_secs(30)).await?;
+        if next.is_none_or(|delivery| delivery.body() != numbered(number, size).body()) {
+            return Err(format!("message {number} is not at its position in the queue").into());
+        }
     }
     Ok(())
 }
