@@ -13,7 +13,7 @@ use super::upgrade::{FIXTURES, plant};
 use super::{CrashMode, SimDisk};
 use crate::bytes_io::Draw;
 use crate::repair::{Findings, Inspection, Messages, Sequences, begin_copy, finish_copy};
-use crate::{BlockingDisk, JournalError};
+use crate::{BlockingDisk, FileName, JournalError, Slot};
 use contents::{Contents, Key, NOW, options};
 use packhorse_store::RecoveredEntry;
 use std::collections::BTreeMap;
@@ -51,6 +51,9 @@ struct Original {
     name: String,
     disk: SimDisk,
     contents: Contents,
+    /// What a fixture's log gives without a checkpoint. Older brokers counted a delivery at each restart, and their
+    /// checkpoints keep those counts.
+    replayed: Option<Contents>,
     history: History,
     is_compacted: bool,
 }
@@ -58,19 +61,47 @@ struct Original {
 impl Original {
     /// Builds store number `n`. One in eight is a fixture of an older format.
     fn new(n: u64) -> Original {
-        let (name, (disk, history, is_compacted)) = if n % 8 == 7 {
+        let is_fixture = n % 8 == 7;
+        let (name, (disk, history, is_compacted)) = if is_fixture {
             let version = (n / 8) as usize % FIXTURES.len();
-            (format!("format {}", version + 1), (plant(FIXTURES[version], n), History::new(), false))
+            (format!("format {}", version + 1), (fixture(version, n), History::new(), false))
         } else {
             let workload = workload(n - n / 8);
             (workload.name.into(), store(&workload, n, !n.is_multiple_of(3)))
         };
         // Fixtures have no HEAD, and without it a loss of the last block is undetectable.
-        let disk = if disk.content(crate::FileName::Head).is_some() { disk } else { with_head(disk) };
+        let disk = if disk.content(FileName::Head).is_some() { disk } else { with_head(disk) };
         let contents = Contents::read(disk.clone(), true).expect("an undamaged store opens");
         assert!(contents.messages.values().all(|(_, content)| content.is_some()), "{name} is damaged");
-        Original { name, disk, contents, history, is_compacted }
+        let replayed = is_fixture.then(|| {
+            let mut disk = disk.clone();
+            Slot::ALL.into_iter().for_each(|slot| disk.plant(FileName::Checkpoint(slot), None));
+            Contents::read(disk, true).expect("a fixture has its whole log")
+        });
+        Original { name, disk, contents, replayed, history, is_compacted }
     }
+
+    /// Checks a damaged copy. If a fixture's checkpoint was hit, the result of a full replay is correct too.
+    fn check(&self, disk: &SimDisk, verify_large_files: bool, outcomes: &mut Outcomes) -> Result<(), String> {
+        let (before, checkpoint) = (outcomes.clone(), FileName::Checkpoint(Slot::A));
+        check(&self.contents, &self.history, disk.clone(), verify_large_files, outcomes).or_else(|error| {
+            let is_hit = disk.content(checkpoint) != self.disk.content(checkpoint);
+            let replayed = self.replayed.as_ref().filter(|_| is_hit).ok_or(error)?;
+            *outcomes = before;
+            check(replayed, &self.history, disk.clone(), verify_large_files, outcomes)
+        })
+    }
+}
+
+/// A fixture's segments and checkpoints come from two runs of one history. From format 2 on, the first checkpoint delays
+/// the rest of its run, so the second one covers blocks with other times and CRCs. It is left out, because a block that
+/// continued its chain would not continue the log's.
+fn fixture(index: usize, seed: u64) -> SimDisk {
+    let mut disk = plant(FIXTURES[index], seed);
+    if index > 0 {
+        disk.plant(FileName::Checkpoint(Slot::B), None);
+    }
+    disk
 }
 
 fn with_head(mut disk: SimDisk) -> SimDisk {
@@ -92,7 +123,7 @@ pub fn corrupt(cases: Range<u64>) -> BTreeMap<&'static str, Outcomes> {
         let how = damage::inflict(&mut disk, &other, kind, &mut Draw::new(case));
         let outcomes = all.entry(kind).or_default();
         outcomes.compacted += u64::from(original.is_compacted);
-        if let Err(error) = check(original, disk, case.is_multiple_of(2), outcomes) {
+        if let Err(error) = original.check(&disk, case.is_multiple_of(2), outcomes) {
             outcomes
                 .failures
                 .push(format!("{error}\n  {}: {how}; again: cargo xtask corrupt --seed {case}", original.name));
@@ -112,13 +143,14 @@ fn ensure(holds: bool, error: impl FnOnce() -> String) -> Result<(), String> {
 }
 
 fn check(
-    original: &Original,
+    expected: &Contents,
+    history: &History,
     mut disk: SimDisk,
     verify_large_files: bool,
     outcomes: &mut Outcomes,
 ) -> Result<(), String> {
     let started = Contents::read(disk.clone(), verify_large_files);
-    let is_noticed = check_start(&original.contents, started, outcomes)?;
+    let is_noticed = check_start(expected, started, outcomes)?;
 
     let before = disk.clone();
     let verified = Inspection::open(&mut disk, &mut |_| {}).and_then(Inspection::verify);
@@ -143,7 +175,8 @@ fn check(
         format!("the salvaged store verifies as {again:?}")
     })?;
     let saved = Contents::read(target, true).map_err(|error| format!("the salvaged store does not open: {error}"))?;
-    check_salvaged(original, &saved, &findings).map_err(|error| format!("{error}; the findings are {findings:?}"))
+    check_salvaged(expected, history, &saved, &findings)
+        .map_err(|error| format!("{error}; the findings are {findings:?}"))
 }
 
 /// Checks the result of recovery, and returns whether it detected the damage.
@@ -182,8 +215,7 @@ fn difference(expected: &Contents, found: &Contents) -> String {
     format!("these facts differ: {:?}", facts.chain(dependent).collect::<Vec<_>>())
 }
 
-fn check_salvaged(original: &Original, saved: &Contents, findings: &Findings) -> Result<(), String> {
-    let expected = &original.contents;
+fn check_salvaged(expected: &Contents, history: &History, saved: &Contents, findings: &Findings) -> Result<(), String> {
     ensure(saved.messages.len() as u64 == findings.messages, || {
         format!("{} messages were saved", saved.messages.len())
     })?;
@@ -205,7 +237,7 @@ fn check_salvaged(original: &Original, saved: &Contents, findings: &Findings) ->
         })?;
         // An xid can be used again, so a gap can bring back another branch under the same one.
         if let Some((_, body)) = before.filter(|_| key.0.is_none()) {
-            let is_earlier = |content| original.history.get(&key.1).is_some_and(|bodies| bodies.contains(content));
+            let is_earlier = |content| history.get(&key.1).is_some_and(|bodies| bodies.contains(content));
             let is_own = content == body || content.as_ref().is_some_and(is_earlier);
             ensure(content.is_some() && is_own, || format!("message {key:?} has another content"))?;
         }
@@ -214,7 +246,7 @@ fn check_salvaged(original: &Original, saved: &Contents, findings: &Findings) ->
         // A gap can swallow the only record with a queue's name, or the old sequence number of a moved or reinserted
         // message.
         let is_plain = |key: &Key, entry: &RecoveredEntry| {
-            let is_reinserted = original.history.get(&key.1).is_none_or(|bodies| bodies.len() > 1);
+            let is_reinserted = history.get(&key.1).is_none_or(|bodies| bodies.len() > 1);
             let has_name = saved.names.get(&key.1.queue) == expected.names.get(&key.1.queue);
             key.0.is_none() && has_name && entry.overlay.is_none() && !is_reinserted
         };

@@ -94,6 +94,11 @@ fn a_sample_of_corruptions_loses_nothing_silently() {
 }
 
 #[test]
+fn an_old_store_without_a_valid_checkpoint_is_replayed() {
+    assert_eq!(corrupt(5877..5878)["missing"].intact, 1, "the checkpoint of format 3 is removed");
+}
+
+#[test]
 fn any_wrong_bit_in_a_header_or_in_metadata_costs_nothing() {
     let disk = five_messages();
     let expected = entries(disk.clone());
