@@ -22,7 +22,8 @@ fn pg_13_a_kill_during_a_large_message_leaves_all_of_it_or_nothing() {
     let (mut broker, bytes) = (site.start(), size(4 << 20, (1 << 30) - 1024));
     let halfway = format!("NEW.start > {}", bytes / 2);
     for (table, condition, commits) in [("chunk", &*halfway, true), ("ref", "true", false), ("ref", "true", true)] {
-        let pause = site.pause_at(&format!("INSERT ON packhorse.{table}"), condition);
+        let pause_at = if commits { Site::pause_at_commit } else { Site::pause_at };
+        let pause = pause_at(&site, &format!("INSERT ON packhorse.{table}"), condition);
         let sender =
             broker.command(&["send", "q", "--size", &bytes.to_string()]).stderr(Stdio::null()).spawn().unwrap();
         pause.interrupt(commits, || broker.kill());
@@ -54,7 +55,8 @@ fn pg_13_a_kill_during_a_large_commit_leaves_all_of_it_or_nothing() {
     let Some(site) = Site::new() else { return };
     let (mut broker, count) = (site.start(), size(1200, 100_000));
     for (table, commits) in [("work", true), ("ref", false), ("ref", true)] {
-        let pause = site.pause_at(&format!("INSERT ON packhorse.{table}"), "true");
+        let pause_at = if commits { Site::pause_at_commit } else { Site::pause_at };
+        let pause = pause_at(&site, &format!("INSERT ON packhorse.{table}"), "true");
         let (address, (running, stopped)) = (broker.amqp(), tokio::sync::oneshot::channel::<()>());
         let client = std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

@@ -80,10 +80,21 @@ impl Site {
 
     /// Pauses the next statement that has `event`, such as `INSERT ON packhorse.ref`, for a row with `condition`.
     fn pause_at(&self, event: &str, condition: &str) -> Pause<'_> {
+        self.pause(event, condition, "IMMEDIATE")
+    }
+
+    /// Pauses the commit instead of the statement. A large block takes several statements, so a kill before its commit
+    /// always aborts it.
+    fn pause_at_commit(&self, event: &str, condition: &str) -> Pause<'_> {
+        self.pause(event, condition, "DEFERRED")
+    }
+
+    fn pause(&self, event: &str, condition: &str, timing: &str) -> Pause<'_> {
         self.server.query(&format!(
             "CREATE FUNCTION public.pause() RETURNS trigger LANGUAGE plpgsql
                 AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
-             CREATE TRIGGER pause AFTER {event} FOR EACH ROW WHEN ({condition}) EXECUTE FUNCTION public.pause()"
+             CREATE CONSTRAINT TRIGGER pause AFTER {event} INITIALLY {timing}
+                FOR EACH ROW WHEN ({condition}) EXECUTE FUNCTION public.pause()"
         ));
         Pause { site: self, lock: self.begin("SELECT pg_advisory_xact_lock(1)") }
     }
