@@ -2,20 +2,36 @@
 
 use super::World;
 use crate::host::Host;
+use crate::matching::Matching;
+use crate::plan::Topology;
 use crate::verdict::Breach;
+use packhorse_broker::{Command, LaneFilter, NetworkCommand, NetworkReply, Reply};
 use packhorse_model::{OnFull, QueueLimits, ShardId};
 use packhorse_workload::Protocol;
 use std::collections::BTreeMap;
 
-/// The previous reading of each queue with limits, by broker, start and name: its limits and its message count.
-pub(super) type Readings = BTreeMap<(usize, u32, String), (QueueLimits, u64)>;
+/// The previous reading of each queue with limits, by broker, start and name: its limits, message count and time.
+pub(super) type Readings = BTreeMap<(usize, u32, String), (QueueLimits, u64, u64)>;
 
 /// How long after the last consumer a lane, or a proxy for replies, may still have a timer running.
 const LANE_TIMERS_US: u64 = 45_000_000;
 
+/// Returns whether another node may have lent or returned a message to a queue since `since_us`.
+fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64) -> bool {
+    if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
+        return false;
+    }
+    let (mut filter, elapsed_ms) = (LaneFilter::default(), (world.now_us - since_us).div_ceil(1_000));
+    filter.queue = Some(queue.to_owned());
+    // There is no reply within the turn if mail between shards is slow.
+    let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else { return true };
+    let Reply::Network(NetworkReply::Lanes { lanes, .. }) = reply else { panic!("not a list of lanes: {reply:?}") };
+    lanes.iter().any(|lane| !lane.outgoing && lane.traffic.last_progress_ms.is_some_and(|ms| ms <= elapsed_ms))
+}
+
 impl World {
     /// Checks that no queue has grown to more than twice its limit. A queue may already hold more when the limit is
-    /// set.
+    /// set, and the limit does not apply to lent messages.
     pub(super) fn check_ceilings(&mut self) {
         let previous = std::mem::take(&mut self.operators.readings);
         // Producers of protocols without credit can overfill a blocking queue, up to an allowance that no world
@@ -29,13 +45,17 @@ impl World {
             let key = (host, self.hosts[host].starts, name.clone());
             let Some(queue) = self.queue(host, &name) else { continue };
             let (limits, count) = (queue.settings.limits, queue.counters.depth + queue.counters.staged);
-            let grew = previous.get(&key).is_some_and(|(then, before)| *then == limits && count > *before);
+            let grew_from = previous.get(&key).filter(|(then, before, _)| *then == limits && count > *before);
             let is_bounded = limits.on_full == OnFull::Reject || limits.on_full == OnFull::Block && !overflows;
-            if grew && is_bounded && limits.max_messages.is_some_and(|max| count > 2 * max) {
+            if let Some(&(.., since_us)) = grew_from
+                && is_bounded
+                && limits.max_messages.is_some_and(|max| count > 2 * max)
+                && !may_have_borrowed(self, host, &name, since_us)
+            {
                 self.breaches
                     .push(Breach::new("audit", format!("queue {name} grew to {count} messages under {limits:?}")));
             }
-            self.operators.readings.insert(key, (limits, count));
+            self.operators.readings.insert(key, (limits, count, self.now_us));
         }
     }
 

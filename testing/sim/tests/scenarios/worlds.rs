@@ -63,6 +63,12 @@ fn confirms_transactions_and_exchanges_hold_over_amqp_091() {
 }
 
 #[test]
+fn lent_messages_may_take_a_queue_above_its_ceiling() {
+    let verdict = run(&Settings::new(1680));
+    assert!(verdict.breaches.is_empty(), "{:?}", verdict.breaches);
+}
+
+#[test]
 fn a_shutdown_on_a_full_disk_ends_when_space_returns() {
     let verdict = run(&Settings::new(137));
     assert!(verdict.breaches.is_empty(), "{:?}", verdict.breaches);
