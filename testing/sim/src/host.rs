@@ -31,6 +31,8 @@ pub struct NodeSetup {
     pub auto_create: bool,
     /// Settings by address pattern.
     pub addresses: Vec<AddressRule>,
+    /// The memory budget of a script's broker. By default the seed chooses one of at most 1 MiB.
+    pub memory_bytes: Option<u64>,
 }
 
 impl Default for NodeSetup {
@@ -40,6 +42,7 @@ impl Default for NodeSetup {
             max_message_bytes: 8 << 20,
             auto_create: true,
             addresses: Vec::new(),
+            memory_bytes: None,
         }
     }
 }

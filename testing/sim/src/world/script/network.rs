@@ -17,7 +17,10 @@ impl Script {
     /// all of them.
     pub fn network(seed: u64, shards: u16, queues: &[&str], nodes: &[NodeSetup]) -> Script {
         let mut draw = Draw::new(seed, 2);
-        let setups = nodes.iter().map(|node| Setup { node: node.clone(), ..Setup::draw(&mut draw, shards) });
+        let setups = nodes.iter().map(|node| {
+            let drawn = Setup::draw(&mut draw, shards);
+            Setup { node: node.clone(), memory_bytes: node.memory_bytes.unwrap_or(drawn.memory_bytes), ..drawn }
+        });
         Script::start_brokers(seed, shards, queues, setups.collect())
     }
 

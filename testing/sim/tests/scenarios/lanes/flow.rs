@@ -173,7 +173,7 @@ fn fs_17_a_full_target_leaves_the_rest_ready_at_the_source() {
 
 #[test]
 fn fs_19_a_backlog_twenty_times_the_memory_moves_in_order() {
-    // No simulated broker has more than 1 MiB for bodies, and the checker enforces that.
+    // These brokers have no more than 1 MiB for bodies, and the checker enforces that.
     run(19, &cluster(2), |script| {
         let sender = producer(script, Q);
         send_all(script, sender, vec![Shape { size: 2_100, ..Shape::default() }; 10_000]);
@@ -214,6 +214,9 @@ mod long {
 
     const COUNT: u64 = 1_000;
     const SIZE: usize = 100;
+    /// The default of `limits.memory_bytes`. In the simulator's usual budgets, the index of the full queues would displace
+    /// other queues' bodies from the cache.
+    const MEMORY_BYTES: u64 = 256 << 20;
 
     /// Sends to every second queue, and returns the virtual time until A has sent all but `kept` messages of each.
     fn time_lanes(script: &mut Script, queues: &[&str], kept: u64, kind: (bool, bool), window: u32) -> u64 {
@@ -227,14 +230,15 @@ mod long {
     fn fs_66_fast_lanes_keep_ninety_percent_of_their_throughput_beside_fifty_full_queues() {
         let mut percentages = Vec::new();
         for_each_setting(|seed, queues, kind, window| {
-            let (mut alone_us, mut beside_full_us) = (0, 0);
+            let (mut alone_us, mut beside_full_us, mut nodes) = (0, 0, bridged(window));
+            nodes.iter_mut().for_each(|node| node.memory_bytes = Some(MEMORY_BYTES));
             // A few slow flushes distort a short run, so it is repeated with other seeds.
             for run in 0.. {
                 if alone_us >= 3 * SECOND {
                     break;
                 }
                 let start = || {
-                    let mut script = Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &bridged(window));
+                    let mut script = Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &nodes);
                     script.fix_latency(MS);
                     script.wait(SECOND);
                     script
