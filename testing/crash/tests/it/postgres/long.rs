@@ -76,7 +76,7 @@ fn pg_05_a_holder_without_its_database_closes_its_clients_before_the_claim() {
 fn pg_06_the_holder_stays_through_outages() {
     for seconds in [3, 60] {
         let Some(site) = site() else { return };
-        outage(&site, &site.url, seconds);
+        assert!(outage(&site, &site.url, seconds), "the database restarted too slowly");
     }
 }
 
@@ -84,7 +84,7 @@ fn pg_06_the_holder_stays_through_outages() {
 fn pg_06_the_holder_stays_through_a_long_outage_behind_pgbouncer() {
     let Some(site) = site() else { return };
     let Some(pooler) = site.server.pgbouncer() else { return };
-    outage(&site, &pooler.url(), 60);
+    assert!(outage(&site, &pooler.url(), 60), "the database restarted too slowly");
 }
 
 #[test]
