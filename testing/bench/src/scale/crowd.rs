@@ -44,12 +44,16 @@ impl Pair {
 
 pub(super) async fn many_queues(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let broker = Broker::start(options, system)?;
+    // Declaring can block this thread for minutes, in which open connections would send no heartbeats.
+    let started = Instant::now();
+    let addresses = broker.declare("queue", options.queues)?;
+    let declaring = started.elapsed();
     let mut sessions = Vec::new();
     for _ in 0..options.queues.min(100) {
         sessions.push(broker.session().await?);
     }
-    let started = Instant::now();
-    let queues = sessions.into_iter().cycle().zip(broker.declare("queue", options.queues)?);
+    let started = Instant::now() - declaring;
+    let queues = sessions.into_iter().cycle().zip(addresses);
     let pairs = concurrently(queues.map(|(session, address)| Pair::attach(session, address))).await?;
     results.add(Part::B9, "Queues created per second", per_second(pairs.len(), started));
     measure_load(options, Part::B9, &pairs, 1, results).await?;
@@ -60,8 +64,8 @@ pub(super) async fn many_queues(options: &Options, system: &System, results: &mu
 pub(super) async fn many_connections(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let broker = Broker::start(options, system)?;
     let active = (options.connections / 2).min(100);
-    let (_, pairs) = connect(&broker, &broker.declare("active", active)?, active).await?;
     let addresses = broker.declare("idle", 10)?;
+    let (_, pairs) = connect(&broker, &broker.declare("active", active)?, active).await?;
     let (before, started) = (broker.idle_rss_kib().await?, Instant::now());
     let (idle, _links) = connect(&broker, &addresses, options.connections - active).await?;
     results.add(Part::B10, "Connections opened per second", per_second(idle.len(), started));
