@@ -10,8 +10,17 @@ use packhorse_model::{OnFull, QueueLimits, ShardId};
 use packhorse_workload::Protocol;
 use std::collections::BTreeMap;
 
-/// The previous reading of each queue with limits, by broker, start and name: its limits, message count and time.
-pub(super) type Readings = BTreeMap<(usize, u32, String), (QueueLimits, u64, u64)>;
+/// The previous reading of each queue with limits, by broker, start and name.
+pub(super) type Readings = BTreeMap<(usize, u32, String), Reading>;
+
+/// The state of a queue at a periodic check.
+pub(super) struct Reading {
+    limits: QueueLimits,
+    count: u64,
+    /// The count at the first check under these limits.
+    first_count: u64,
+    at_us: u64,
+}
 
 /// How long after the last consumer a lane, or a proxy for replies, may still have a timer running.
 const LANE_TIMERS_US: u64 = 45_000_000;
@@ -31,7 +40,7 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
 
 impl World {
     /// Checks that no queue has grown to more than twice its limit. A queue may already hold more when the limit is
-    /// set, and the limit does not apply to lent messages.
+    /// set, and lent messages may add as many as its consumers hold or can take.
     pub(super) fn check_ceilings(&mut self) {
         let previous = std::mem::take(&mut self.operators.readings);
         // Producers of protocols without credit can overfill a blocking queue, up to an allowance that no world
@@ -45,17 +54,23 @@ impl World {
             let key = (host, self.hosts[host].starts, name.clone());
             let Some(queue) = self.queue(host, &name) else { continue };
             let (limits, count) = (queue.settings.limits, queue.counters.depth + queue.counters.staged);
-            let grew_from = previous.get(&key).filter(|(then, before, _)| *then == limits && count > *before);
+            let before = previous.get(&key).filter(|reading| reading.limits == limits);
+            let first_count = before.map_or(count, |reading| reading.first_count);
             let is_bounded = limits.on_full == OnFull::Reject || limits.on_full == OnFull::Block && !overflows;
-            if let Some(&(.., since_us)) = grew_from
+            if let (Some(before), Some(max)) = (before, limits.max_messages)
                 && is_bounded
-                && limits.max_messages.is_some_and(|max| count > 2 * max)
-                && !may_have_borrowed(self, host, &name, since_us)
+                && count > before.count.max(2 * max)
             {
-                self.breaches
-                    .push(Breach::new("audit", format!("queue {name} grew to {count} messages under {limits:?}")));
+                let capacity = queue.counters.acquired
+                    + queue.counters.removing
+                    + self.people.iter().map(|person| person.role.capacity(&name)).sum::<u64>();
+                if count > first_count.max(2 * max) + capacity || !may_have_borrowed(self, host, &name, before.at_us) {
+                    let text =
+                        format!("queue {name} grew to {count} messages under {limits:?}; consumers take {capacity}");
+                    self.breaches.push(Breach::new("audit", text));
+                }
             }
-            self.operators.readings.insert(key, (limits, count, self.now_us));
+            self.operators.readings.insert(key, Reading { limits, count, first_count, at_us: self.now_us });
         }
     }
 

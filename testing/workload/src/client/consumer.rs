@@ -28,7 +28,7 @@ enum Disruption {
 
 /// A client that consumes on one or more links and disrupts them at random.
 pub struct Consumer {
-    receivers: Vec<In>,
+    pub(super) receivers: Vec<In>,
     purpose: Use,
     draw: Draw,
     /// Disables disruptions and makes the consumer accept every delivery.

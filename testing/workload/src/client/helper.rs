@@ -64,7 +64,7 @@ enum State {
 
 /// A client that works in a manager's XA branches over a separate connection.
 pub struct Helper {
-    work: Work,
+    pub(super) work: Work,
     controller: Controller,
     draw: Draw,
     host: usize,

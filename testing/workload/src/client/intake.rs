@@ -107,7 +107,7 @@ struct UnsettledDelivery {
 /// A consumer link that tracks its deliveries and records them in the history.
 pub struct In {
     pub(super) queue: Queue,
-    settings: Manner,
+    pub(super) settings: Manner,
     /// The selector and rank of the link, set before it attaches.
     pub(super) terms: Option<Terms>,
     purpose: Use,

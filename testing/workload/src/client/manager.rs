@@ -57,7 +57,7 @@ enum State {
 
 /// A client that runs XA branches and recovers them after a crash.
 pub struct Manager {
-    work: Work,
+    pub(super) work: Work,
     controller: Controller,
     draw: Draw,
     host: usize,

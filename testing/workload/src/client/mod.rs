@@ -142,6 +142,19 @@ impl Role {
         matches!(self, Role::Publish(_) | Role::Subscribe(_))
     }
 
+    /// Returns the configured credit and unsettled deliveries of a consumer or a transactional client on `queue`.
+    pub fn capacity(&self, queue: &str) -> u64 {
+        let receivers = match self {
+            Role::Consume(consumer) => &consumer.receivers,
+            Role::Transact(transactor) => &transactor.work.receivers,
+            Role::Manage(manager) => &manager.work.receivers,
+            Role::Help(helper) => &helper.work.receivers,
+            _ => return 0,
+        };
+        let links = receivers.iter().filter(|link| link.queue.name == queue);
+        links.map(|link| u64::from(link.settings.credit) + link.settings.hold as u64).sum()
+    }
+
     /// Stops the role from starting new messages or transactions.
     pub fn wind_down(&mut self) {
         match self {

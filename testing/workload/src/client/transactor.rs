@@ -31,7 +31,7 @@ enum State {
 
 /// A client that runs local transactions, one at a time.
 pub struct Transactor {
-    work: Work,
+    pub(super) work: Work,
     controller: Controller,
     draw: Draw,
     host: usize,

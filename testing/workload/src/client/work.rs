@@ -14,7 +14,7 @@ const FIRST_RECEIVER_LINK: u64 = 100;
 /// The producing and consuming links of a client, and their current transaction.
 pub struct Work {
     senders: Vec<Out>,
-    receivers: Vec<In>,
+    pub(super) receivers: Vec<In>,
     tx: Option<Tx>,
 }
 
