@@ -6,6 +6,7 @@ mod dispatch_model;
 mod lanes;
 mod matching;
 mod model;
+mod outcomes;
 mod poison;
 mod rig;
 mod scenarios;
