@@ -13,6 +13,7 @@ mod address_settings;
 mod addresses;
 mod admin;
 mod any_node;
+mod artemis;
 mod attach;
 mod authentication;
 mod blocked;

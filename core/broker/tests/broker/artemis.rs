@@ -1,0 +1,6 @@
+//! The Artemis Core front end.
+
+pub(crate) mod client;
+mod message;
+
+mod producing;
