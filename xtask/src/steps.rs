@@ -49,6 +49,7 @@ pub(crate) const STEPS: &[Step] = &[
     Step { name: "selectors", what: "selectors agree with Artemis's", quick: false, run: harnesses::selectors },
     Step { name: "interop", what: "foreign clients against the broker", quick: false, run: harnesses::interop },
     Step { name: "openwire", what: "the ActiveMQ client against the broker", quick: false, run: harnesses::openwire },
+    Step { name: "differential", what: "RabbitMQ and Artemis agree", quick: false, run: harnesses::differential },
     Step { name: "console", what: "the web console in Chromium, and its lints", quick: false, run: console::browser },
     Step { name: "access", what: "OIDC, LDAP, one port and HAProxy", quick: false, run: console::access },
     Step { name: "chart", what: "the Helm chart installs and its pods work", quick: false, run: console::chart },

@@ -230,6 +230,21 @@ impl Broker {
         self.restart()
     }
 
+    /// Shuts it down gracefully and starts it again on the same data. The nodes of a cluster do so in turn.
+    pub(crate) fn stop_and_restart(&mut self) -> Result<(), String> {
+        let Some(process) = &mut self.process else {
+            return self.nodes.iter_mut().try_for_each(Broker::stop_and_restart);
+        };
+
+        shell(&format!("kill -TERM {}", process.id()))?;
+        let status = process.wait().map_err(|error| error.to_string())?;
+        if !status.success() {
+            return Err(format!("the broker's shutdown ended with {status}\n{}", self.log_tail()));
+        }
+
+        self.launch()
+    }
+
     /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {

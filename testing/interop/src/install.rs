@@ -65,11 +65,29 @@ pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
     java(&from, "src/main/java/example", "example.Orders", &to.join("spring-xa"), &to)
 }
 
+/// Prepares the differential tests' program for AMQP 0-9-1.
+pub(crate) fn differential_pika(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
+    require_tools(Kind::Proton)?;
+    let to = cache.join("differential-pika");
+    fs::create_dir_all(&to).map_err(|error| Missing::Broken(error.to_string()))?;
+
+    python(&sources.join("differential/pika"), &to).map_err(Missing::Broken)
+}
+
+/// Prepares the differential tests' program for Core. It shares the downloads of Qpid JMS.
+pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
+    require_tools(Kind::QpidJms)?;
+    let downloads = cache.join("java");
+    let to = downloads.join("differential");
+
+    java(&sources.join("differential/core"), "src", "Main", &to, &downloads).map_err(Missing::Broken)
+}
+
 fn require_tools(kind: Kind) -> Result<(), Missing> {
     kind.tools().iter().find(|tool| !on_path(tool)).map_or(Ok(()), |tool| Err(Missing::Tool(tool)))
 }
 
-fn on_path(tool: &str) -> bool {
+pub(crate) fn on_path(tool: &str) -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()))
 }
 

@@ -8,6 +8,7 @@ mod capture;
 mod cell;
 mod client;
 mod cluster;
+mod differential;
 mod install;
 mod matrix;
 mod openwire;
@@ -78,6 +79,11 @@ struct Arguments {
     /// Runs the checks of the ActiveMQ client instead; --feature selects among them.
     #[arg(long, conflicts_with = "amqp")]
     openwire: bool,
+    /// Compares Packhorse with RabbitMQ and Artemis on generated scripts instead.
+    #[arg(long, conflicts_with = "amqp")]
+    differential: bool,
+    #[command(flatten)]
+    differential_options: differential::Options,
     /// How often the check spring-xa kills a process.
     #[arg(long, default_value_t = 20, requires = "openwire")]
     kills: u32,
@@ -114,6 +120,9 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
             recipe.arguments.iter().filter(|_| arguments.with_arguments).for_each(|word| println!("{word}"));
         }
         return Ok(true);
+    }
+    if arguments.differential {
+        return differential::run(&arguments.differential_options, &source(arguments)?, home, strict);
     }
     if arguments.selectors || arguments.openwire {
         let java = if arguments.openwire {

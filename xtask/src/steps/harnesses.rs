@@ -146,6 +146,21 @@ pub(super) fn openwire(context: &mut Context) -> Result<Outcome, String> {
     summary(finished)
 }
 
+pub(super) fn differential(context: &mut Context) -> Result<Outcome, String> {
+    await_clients(context);
+    let mut driver = Command::new(program(context, "packhorse-interop")?);
+    driver.arg("--differential").env("PACKHORSE_BIN", program(context, "packhorse")?).args(&context.passed_on);
+    if context.sample {
+        driver.args(["--seeds", "25", "--shrink", "1"]);
+    }
+
+    let finished = run(context, &mut driver, "differential")?;
+    let has_skipped = finished.output.contains("SKIPPED");
+    let state = if has_skipped { "skipped: needs Python, Java and micromamba" } else { "run" };
+    context.record.clients.insert("differential".into(), state.into());
+    summary(finished)
+}
+
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let (driver, broker) = (program(context, "packhorse-interop")?, program(context, "packhorse")?);

@@ -1,0 +1,218 @@
+//! Differential tests: a stock client runs generated scripts against Packhorse and against the broker that the client was
+//! written for, and what it observes must agree.
+
+mod compare;
+mod intended;
+mod peer;
+mod script;
+mod shrink;
+mod side;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use self::compare::{Difference, Verdict};
+use self::intended::Intended;
+use self::script::Script;
+use self::side::{Pace, Sides};
+use crate::broker::Source;
+use crate::client::Recipe;
+use crate::install::Missing;
+
+/// Scripts that run at the same time and share the restarts of both brokers.
+const BATCH_SIZE: usize = 100;
+
+/// How often a difference must appear again, at a slow pace, before it counts.
+const CONFIRMATIONS: usize = 2;
+
+const SUITES: &[Suite] = &[];
+
+/// One protocol with its client and its reference broker.
+pub(crate) struct Suite {
+    /// The value of `--peer`.
+    name: &'static str,
+    /// The file in `testing/bench/peers` that runs the reference broker.
+    peer_script: &'static str,
+    peer_environment: &'static [(&'static str, &'static str)],
+    /// Settings that Packhorse needs to match the configuration of the reference broker.
+    broker_environment: &'static [(&'static str, &'static str)],
+    /// Installs the client program, given the cache and the folder of the clients' sources.
+    install_client: fn(&Path, &Path) -> Result<Recipe, Missing>,
+    generate: fn(seed: u64) -> Script,
+    intended: &'static [Intended],
+}
+
+/// Selects the scripts of a run.
+#[derive(clap::Args)]
+#[group(id = "differential-options")]
+pub(crate) struct Options {
+    /// With --differential, only this reference broker: rabbitmq or artemis.
+    #[arg(long, value_name = "NAME", requires = "differential")]
+    peer: Option<String>,
+    /// With --differential, the number of scripts for each reference broker.
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, requires = "differential")]
+    seeds: u64,
+    /// With --differential, the first seed.
+    #[arg(long, value_name = "SEED", default_value_t = 0, requires = "differential")]
+    first_seed: u64,
+    /// With --differential, runs the script in this file instead. It has one step per line, as a failure prints it.
+    #[arg(long, value_name = "FILE", requires = "peer")]
+    script: Option<PathBuf>,
+    /// With --differential, the number of differences to shrink for each reference broker.
+    #[arg(long, value_name = "COUNT", default_value_t = 5, requires = "differential")]
+    shrink: usize,
+}
+
+/// A script with the name under which it is reported.
+struct Case {
+    label: String,
+    script: Script,
+}
+
+/// A case with an unexplained difference.
+struct Failure {
+    case: Case,
+    difference: Difference,
+}
+
+#[derive(Default)]
+struct Results {
+    agreed: usize,
+    /// The number of cases by the name of the intended difference that they met.
+    explained: BTreeMap<&'static str, usize>,
+    /// The labels of cases whose difference did not appear again at a slow pace.
+    unstable: Vec<String>,
+    failures: Vec<Failure>,
+}
+
+impl Results {
+    fn passed(&self) -> usize {
+        self.agreed + self.explained.values().sum::<usize>()
+    }
+}
+
+/// Runs the selected suites, prints their results, and returns whether every difference is explained.
+///
+/// If `strict`, a missing toolchain is an error and not a skip.
+pub(crate) fn run(options: &Options, source: &Source, home: &Path, strict: bool) -> Result<bool, String> {
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut skipped = 0;
+
+    for suite in selected_suites(options)? {
+        let client = match peer::check_tools(suite).and_then(|()| install_client(suite, home)) {
+            Ok(client) => client,
+            Err(Missing::Tool(tool)) if !strict => {
+                println!("SKIPPED: {} needs {tool}", suite.name);
+                skipped += 1;
+                continue;
+            }
+            Err(Missing::Tool(tool)) => return Err(format!("{} needs {tool}", suite.name)),
+            Err(Missing::Broken(reason)) => return Err(reason),
+        };
+
+        let mut sides = Sides::start(suite, source, &client, home)?;
+        let mut results = run_cases(suite, &mut sides, cases(suite, options)?)?;
+        shrink::shrink(suite, &mut sides, &mut results.failures, options.shrink)?;
+        print_results(suite, &results);
+
+        passed += results.passed();
+        failed += results.failures.len();
+    }
+
+    println!("{passed} passed, {failed} failed, {skipped} skipped");
+    Ok(failed == 0)
+}
+
+fn install_client(suite: &Suite, home: &Path) -> Result<Recipe, Missing> {
+    (suite.install_client)(&home.join(".cache"), &home.join("clients"))
+}
+
+fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
+    let Some(name) = &options.peer else {
+        return Ok(SUITES.iter().collect());
+    };
+
+    match SUITES.iter().find(|suite| suite.name == name) {
+        Some(suite) => Ok(vec![suite]),
+        None => Err(format!("--peer must be rabbitmq or artemis, got '{name}'")),
+    }
+}
+
+fn cases(suite: &Suite, options: &Options) -> Result<Vec<Case>, String> {
+    if let Some(file) = &options.script {
+        let script = Script::read(file)?;
+        return Ok(vec![Case { label: file.display().to_string(), script }]);
+    }
+
+    let seeds = options.first_seed..options.first_seed + options.seeds;
+    Ok(seeds.map(|seed| Case { label: format!("seed {seed}"), script: (suite.generate)(seed) }).collect())
+}
+
+/// Runs all cases, and repeats those that differ, because a client cannot tell a late message from a missing one.
+fn run_cases(suite: &Suite, sides: &mut Sides, cases: Vec<Case>) -> Result<Results, String> {
+    let mut results = Results::default();
+    let mut failures = run_round(suite, sides, cases, Pace::Normal, &mut results)?;
+    let mut suspects: Vec<String> = failures.iter().map(|failure| failure.case.label.clone()).collect();
+
+    for _ in 0..CONFIRMATIONS {
+        let cases = failures.into_iter().map(|failure| failure.case).collect();
+        failures = run_round(suite, sides, cases, Pace::Slow, &mut results)?;
+    }
+
+    suspects.retain(|label| failures.iter().all(|failure| failure.case.label != *label));
+    results.unstable = suspects;
+    results.failures = failures;
+    Ok(results)
+}
+
+/// Counts the cases that pass in `results`, and returns the others.
+fn run_round(
+    suite: &Suite,
+    sides: &mut Sides,
+    cases: Vec<Case>,
+    pace: Pace,
+    results: &mut Results,
+) -> Result<Vec<Failure>, String> {
+    let scripts: Vec<&Script> = cases.iter().map(|case| &case.script).collect();
+    let verdicts = judge_all(suite, sides, &scripts, pace)?;
+
+    let mut failures = Vec::new();
+    for (case, verdict) in cases.into_iter().zip(verdicts) {
+        match verdict {
+            Verdict::Agree => results.agreed += 1,
+            Verdict::Intended(name) => *results.explained.entry(name).or_default() += 1,
+            Verdict::Differ(difference) => failures.push(Failure { case, difference }),
+        }
+    }
+    Ok(failures)
+}
+
+/// Runs the scripts on both brokers, and returns a verdict for each.
+fn judge_all(suite: &Suite, sides: &mut Sides, scripts: &[&Script], pace: Pace) -> Result<Vec<Verdict>, String> {
+    let mut verdicts = Vec::new();
+    for batch in scripts.chunks(BATCH_SIZE) {
+        for (script, observed) in batch.iter().zip(sides.run(batch, pace)?) {
+            verdicts.push(compare::judge(script, &observed, suite.intended));
+        }
+    }
+    Ok(verdicts)
+}
+
+fn print_results(suite: &Suite, results: &Results) {
+    for Failure { case, difference } in &results.failures {
+        println!("FAILED: {} {}: {difference}", suite.name, case.label);
+        if case.script.is_shrunk {
+            println!("{}", case.script);
+        }
+    }
+
+    println!("{}: {} scripts agree in every observation", suite.name, results.agreed);
+    for (name, count) in &results.explained {
+        println!("{}: {count} meet the intended difference \"{name}\"", suite.name);
+    }
+    if !results.unstable.is_empty() {
+        println!("{}: passed only when repeated slowly: {}", suite.name, results.unstable.join(", "));
+    }
+    println!("{}: {} unexplained differences", suite.name, results.failures.len());
+}

@@ -1,0 +1,49 @@
+//! The differences from the reference brokers that Packhorse has on purpose. `docs/differences.md` gives their reasons.
+
+use super::compare::Difference;
+use super::script::Script;
+
+pub(super) struct Intended {
+    /// The second cell of its row in the manual's table.
+    pub(super) name: &'static str,
+    pub(super) handling: Handling,
+}
+
+pub(super) enum Handling {
+    /// Scripts can meet the difference, and this function recognizes it.
+    Explained(fn(&Script, &Difference) -> bool),
+    /// The generator avoids the case, or the client leaves the detail out of its observations.
+    Avoided,
+}
+
+impl Intended {
+    pub(super) fn explains(&self, script: &Script, difference: &Difference) -> bool {
+        match self.handling {
+            Handling::Explained(recognizes) => recognizes(script, difference),
+            Handling::Avoided => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::SUITES;
+
+    #[test]
+    fn the_manual_lists_exactly_the_intended_differences() {
+        let manual = include_str!("../../../../docs/differences.md");
+
+        for suite in SUITES {
+            let mut documented = Vec::new();
+            for row in manual.lines() {
+                let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+                if cells.len() > 2 && cells[1].eq_ignore_ascii_case(suite.name) {
+                    documented.push(cells[2]);
+                }
+            }
+
+            let known: Vec<&str> = suite.intended.iter().map(|rule| rule.name).collect();
+            assert_eq!(documented, known, "{}", suite.name);
+        }
+    }
+}

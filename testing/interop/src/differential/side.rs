@@ -1,0 +1,171 @@
+//! Runs a batch of scripts on both brokers, each through its own process of the client program.
+//!
+//! The client program answers two commands, each a line of JSON with the broker's `port` and the `pace`:
+//!
+//! - `{"do": "run", "scripts": [{"name": …, "steps": […]}, …]}` runs one phase of each script, concurrently, and leaves the
+//!   connections open. The answer's `observations` has a list for each script, with one value per step.
+//! - `{"do": "finish", "scripts": [{"name": …}, …]}` closes the connections, receives what is left, and deletes what the
+//!   script has created. The answer's `observations` has one value per script.
+//!
+//! A script's `name` is unique, and the client puts it before every name that it uses in the broker.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::thread;
+
+use serde_json::{Value as Json, json};
+
+use super::Suite;
+use super::compare::Observed;
+use super::peer::Peer;
+use super::script::Script;
+use crate::broker::{Broker, Source};
+use crate::client::{Client, Recipe};
+
+/// Scripts per command, which bounds the client's threads and connections at work.
+const CONCURRENCY: usize = 25;
+
+/// The factor by which the client lengthens its waits for a broker to become quiet.
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    Normal = 1,
+    Slow = 4,
+}
+
+pub(super) struct Sides {
+    peer: Side,
+    ours: Side,
+    scripts_run: usize,
+}
+
+struct Side {
+    client: Client,
+    server: Server,
+}
+
+enum Server {
+    Peer(Peer),
+    Packhorse(Box<Broker>),
+}
+
+/// A script as the client gets it.
+struct Run {
+    name: String,
+    phases: Vec<Vec<Json>>,
+}
+
+impl Sides {
+    pub(super) fn start(suite: &Suite, source: &Source, client: &Recipe, home: &Path) -> Result<Sides, String> {
+        let environment = suite.broker_environment.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        let ours = Server::Packhorse(Box::new(Broker::start_with(source, environment.collect())?));
+        let peer = Server::Peer(Peer::start(suite, home)?);
+
+        Ok(Sides {
+            peer: Side { client: Client::start(client)?, server: peer },
+            ours: Side { client: Client::start(client)?, server: ours },
+            scripts_run: 0,
+        })
+    }
+
+    pub(super) fn run(&mut self, scripts: &[&Script], pace: Pace) -> Result<Vec<Observed>, String> {
+        let mut runs = Vec::new();
+        for script in scripts {
+            self.scripts_run += 1;
+            runs.push(Run { name: format!("s{}", self.scripts_run), phases: script.phases() });
+        }
+
+        let (peer, ours) = thread::scope(|scope| {
+            let peer = scope.spawn(|| self.peer.run(&runs, pace));
+            let ours = self.ours.run(&runs, pace);
+            (peer.join().expect("running scripts does not panic"), ours)
+        });
+        let peer = peer.map_err(|error| format!("on the reference broker: {error}"))?;
+        let ours = ours.map_err(|error| format!("on Packhorse: {error}"))?;
+
+        Ok(peer.into_iter().zip(ours).map(|(peer, ours)| Observed { peer, ours }).collect())
+    }
+}
+
+impl Side {
+    /// Runs the scripts phase by phase, so that one restart serves all of them. Returns the observations of each.
+    fn run(&mut self, runs: &[Run], pace: Pace) -> Result<Vec<Vec<Json>>, String> {
+        let mut observations = vec![Vec::new(); runs.len()];
+        let phase_count = runs.iter().map(|run| run.phases.len()).max().unwrap_or(0);
+
+        for phase in 0..phase_count {
+            if phase > 0 {
+                self.server.restart()?;
+            }
+
+            let active: Vec<usize> = (0..runs.len()).filter(|index| phase < runs[*index].phases.len()).collect();
+            for group in active.chunks(CONCURRENCY) {
+                self.run_phase(runs, group, phase, pace, &mut observations)?;
+            }
+        }
+        Ok(observations)
+    }
+
+    /// Runs a phase of the scripts whose indexes are in `group`, and finishes those that have no further one.
+    fn run_phase(
+        &mut self,
+        runs: &[Run],
+        group: &[usize],
+        phase: usize,
+        pace: Pace,
+        observations: &mut [Vec<Json>],
+    ) -> Result<(), String> {
+        let scripts = group.iter().map(|index| json!({"name": runs[*index].name, "steps": runs[*index].phases[phase]}));
+        for (index, answer) in group.iter().zip(self.call("run", scripts.collect(), pace)?) {
+            match answer {
+                Json::Array(values) if values.len() == runs[*index].phases[phase].len() => {
+                    observations[*index].extend(values);
+                }
+                other => return Err(format!("the client must return one observation per step, got {other}")),
+            }
+        }
+
+        let finished: Vec<usize> =
+            group.iter().copied().filter(|index| runs[*index].phases.len() == phase + 1).collect();
+        let scripts = finished.iter().map(|index| json!({"name": runs[*index].name}));
+        for (index, answer) in finished.iter().zip(self.call("finish", scripts.collect(), pace)?) {
+            observations[*index].push(answer);
+        }
+        Ok(())
+    }
+
+    /// Sends a command, and returns the client's answer for each script.
+    fn call(&mut self, verb: &str, scripts: Vec<Json>, pace: Pace) -> Result<Vec<Json>, String> {
+        let count = scripts.len();
+        let port = self.server.address().port();
+        let command = json!({"do": verb, "port": port, "pace": pace as u32, "scripts": scripts});
+
+        let mut answer = self.client.call(&command).map_err(|error| format!("{error}\n{}", self.server.log_tail()))?;
+        match answer["observations"].take() {
+            Json::Array(values) if values.len() == count => Ok(values),
+            other => Err(format!("the client must answer for {count} scripts, got {other}")),
+        }
+    }
+}
+
+impl Server {
+    fn address(&self) -> SocketAddr {
+        match self {
+            Server::Peer(peer) => peer.address(),
+            Server::Packhorse(broker) => broker.amqp(),
+        }
+    }
+
+    fn restart(&mut self) -> Result<(), String> {
+        match self {
+            Server::Peer(peer) => peer.restart(),
+            Server::Packhorse(broker) => broker.stop_and_restart(),
+        }
+    }
+
+    fn log_tail(&self) -> String {
+        match self {
+            Server::Peer(_) => String::new(),
+            Server::Packhorse(broker) => broker.log_tail(),
+        }
+    }
+}
