@@ -33,6 +33,8 @@ pub(crate) enum ErrorKind {
     DuplicateUnknown,
     /// The same message is part of an undecided transaction.
     DuplicateUndecided,
+    /// The transaction was rolled back, because one of its messages is a duplicate.
+    Duplicate,
     UnknownTransaction,
     RolledBack,
     TimedOut,
@@ -120,7 +122,11 @@ impl From<packhorse_openwire::Error> for Error {
 
 impl From<Cause> for Error {
     fn from(cause: Cause) -> Error {
-        let kind = if cause == Cause::Timeout { ErrorKind::TimedOut } else { ErrorKind::RolledBack };
+        let kind = match cause {
+            Cause::Timeout => ErrorKind::TimedOut,
+            Cause::DuplicateId => ErrorKind::Duplicate,
+            _ => ErrorKind::RolledBack,
+        };
         Error::new(kind, format!("the transaction was rolled back: {cause}"))
     }
 }

@@ -25,6 +25,7 @@ mod pacing;
 mod peer;
 mod presence;
 mod producer;
+mod received_letters;
 mod relay;
 mod reports;
 mod settle;

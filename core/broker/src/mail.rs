@@ -41,7 +41,8 @@ pub(crate) use network::{
 };
 pub(crate) use packhorse_access::Principal;
 pub(crate) use queue::{
-    Claim, CloseReason, Completion, Message, Numbering, Pacing, Payload, Receipt, RelocatedEntry, Request, Subscription,
+    Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt, RelocatedEntry, Request,
+    Subscription,
 };
 pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, TopicsMail, stable_hash};

@@ -146,15 +146,28 @@ pub fn fields_length(start: &[u8]) -> Option<usize> {
     }
 }
 
-/// Returns the duplicate id that the application gave a stored message. `start` is the first part of `whole` bytes.
+/// Returns the id under which duplicates of a stored message are recognized. `start` is the first part of `whole` bytes.
 pub fn stored_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
     match head.format {
-        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => None,
-        ContentFormat::Amqp10 => {
-            amqp10::duplicate_id(&MessageView::parse_prefix(start, Some(whole), &Limits::default()).ok()??).ok()?
-        }
+        ContentFormat::Amqp10 => amqp10::duplicate_id(&standard_view(head, start, whole)?).ok()?,
         ContentFormat::OpenWire => openwire::duplicate_id(&Message::from_stored(start).ok()?).ok()?,
     }
+}
+
+/// Returns the duplicate id that the application gave a stored message. `start` is the first part of `whole` bytes.
+pub fn stated_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<DuplicateId> {
+    match head.format {
+        ContentFormat::Amqp10 => amqp10::stated_duplicate_id(&standard_view(head, start, whole)?).ok()?,
+        ContentFormat::OpenWire => openwire::stated_duplicate_id(&Message::from_stored(start).ok()?).ok()?,
+    }
+}
+
+/// Parses the first part of AMQP 1.0 content, unless it is empty or has a non-standard format.
+fn standard_view<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<MessageView<'m>> {
+    if head.message_format != 0 || whole == 0 {
+        return None;
+    }
+    MessageView::parse_prefix(start, Some(whole), &Limits::default()).ok()?
 }
 
 /// Returns the user id in stored content, which is empty if there is none. `start` is the first part of `whole` bytes,

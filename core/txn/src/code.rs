@@ -161,6 +161,9 @@ pub enum Cause {
     NumberLost,
     /// The transaction resends a numbered message that belongs to another, undecided transaction.
     NumberUndecided,
+    /// One of the transaction's messages has a duplicate id that its queue has seen, and the client's protocol does not
+    /// let the others commit without it.
+    DuplicateId,
 }
 
 impl Cause {
@@ -173,9 +176,12 @@ impl Cause {
             Cause::Timeout => Code::RolledBackTimeout,
             Cause::Stale => Code::RolledBackIntegrity,
             Cause::Full | Cause::Memory | Cause::NumberUndecided => Code::RolledBackTransient,
-            Cause::QueueGone | Cause::OperationFailed | Cause::Limit(_) | Cause::Fenced | Cause::NumberLost => {
-                Code::RolledBackOther
-            }
+            Cause::QueueGone
+            | Cause::OperationFailed
+            | Cause::Limit(_)
+            | Cause::Fenced
+            | Cause::NumberLost
+            | Cause::DuplicateId => Code::RolledBackOther,
         }
     }
 }
@@ -203,6 +209,7 @@ impl fmt::Display for Cause {
                 "one of its messages may be a duplicate, because the queue no longer remembers its \
                                   number; check the queue before resending it with a new number"
             }
+            Cause::DuplicateId => "one of its messages has a duplicate id (_AMQ_DUPL_ID) that was sent before",
             Cause::NumberUndecided => {
                 "one of its messages is part of another undecided transaction; resend it after that transaction ends"
             }

@@ -23,6 +23,13 @@ impl OwnTxns {
     }
 }
 
+impl TxnWork {
+    /// Returns whether the transaction was begun by [`Broker::begin_own`], and not by the client.
+    pub(super) fn is_brokers_own(&self, handle: TxnHandle) -> bool {
+        self.get(handle).is_some_and(|(_, control)| control.connection.0 >= FIRST_CONNECTION)
+    }
+}
+
 impl Broker<'_> {
     /// `client` names the transaction for operators.
     pub(super) fn begin_own(&mut self, txns: &mut TxnWork, client: &str) -> Result<TxnHandle, Error> {

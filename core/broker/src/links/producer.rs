@@ -12,7 +12,7 @@ use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal,
+    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, OnDuplicate, Pacing, Payload, Principal,
     ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
 };
 use crate::topology::Route;
@@ -99,6 +99,8 @@ pub(crate) struct Producer {
     pub(super) route: Route,
     pub(super) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
+    /// Applies to the messages in the client's own transactions. All other duplicates are skipped.
+    pub(crate) transacted_duplicates: OnDuplicate,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
     upload: Option<Box<Upload>>,
@@ -115,6 +117,7 @@ impl Producer {
             route,
             relay: (route.queue == Route::NONE.queue).then(Box::default),
             credit: CreditPolicy::new(spec.bridges),
+            transacted_duplicates: OnDuplicate::Skip,
             numbered_as: spec.numbering.map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
             user,
             client,
@@ -396,7 +399,11 @@ impl Broker<'_> {
                 }
             },
         };
-        let message = Message { head, payload, identity, completion, publisher: from.client, pacing };
+        let on_duplicate = match txn {
+            Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => from.transacted_duplicates,
+            _ => OnDuplicate::Skip,
+        };
+        let message = Message { head, payload, identity, on_duplicate, completion, publisher: from.client, pacing };
         self.queues.publish(self.cx, route.queue, message);
         result
     }

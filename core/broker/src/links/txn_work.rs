@@ -1,5 +1,6 @@
 //! One connection's work in transactions. The transactions themselves are at their homes.
 
+use super::received_letters::ReceivedLetters;
 use super::transact::Question;
 use super::{DeliveryId, XaMode};
 use crate::mail::{LinkRef, Principal, TxnHandle};
@@ -79,6 +80,7 @@ pub(crate) struct TxnWork {
     /// The messages that the connection has published, and those that were delivered to it.
     pub(crate) published: u64,
     pub(crate) delivered: u64,
+    pub(crate) received_letters: ReceivedLetters,
     keys: Vec<DeliveryKey>,
 }
 

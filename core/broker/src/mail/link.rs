@@ -182,6 +182,13 @@ pub(crate) struct Deliver {
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 
+impl Deliver {
+    #[inline]
+    pub(crate) fn dead_letter(&self) -> Option<&packhorse_model::DeadLetter> {
+        self.overlay.as_ref()?.dead_letter.as_deref()
+    }
+}
+
 /// How a watched transaction came to its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DecidedBy {

@@ -105,6 +105,7 @@ pub(crate) struct Message<'a> {
     pub(crate) payload: Payload<'a>,
     /// The key for duplicate detection.
     pub(crate) identity: Option<Identity>,
+    pub(crate) on_duplicate: OnDuplicate,
     pub(crate) completion: Completion,
     pub(crate) publisher: ClientKey,
     pub(crate) pacing: Pacing,
@@ -112,9 +113,18 @@ pub(crate) struct Message<'a> {
 
 impl Message<'_> {
     pub(crate) fn into_owned(self) -> Message<'static> {
-        let Message { head, payload, identity, completion, publisher, pacing } = self;
-        Message { head, payload: payload.into_owned(), identity, completion, publisher, pacing }
+        let Message { head, payload, identity, on_duplicate, completion, publisher, pacing } = self;
+        Message { head, payload: payload.into_owned(), identity, on_duplicate, completion, publisher, pacing }
     }
+}
+
+/// What a queue does with a message whose identity it has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnDuplicate {
+    /// Completes the publish without storing the message.
+    Skip,
+    /// Fails the message's transaction, so that an id on one message protects all the others.
+    FailTransaction,
 }
 
 /// How the sender of a message is slowed down.

@@ -5,7 +5,7 @@ use super::publish::Publisher;
 use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
+use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OnDuplicate, OpenStep};
 use packhorse_model::{DuplicateId, Identity, Planted, QueueId, SortedSet, planted};
 use packhorse_queue::{self as queue, Input, Known};
 use packhorse_txn::Cause;
@@ -128,6 +128,9 @@ impl Publisher<'_> {
                 return true;
             }
             Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return true,
+            Known::Stored if message.on_duplicate == OnDuplicate::FailTransaction => {
+                (ErrorKind::Duplicate, Cause::DuplicateId, "the queue has seen its id before".to_string())
+            }
             Known::Stored => {
                 self.drop_duplicate(cx, slot, identity, message);
                 return false;

@@ -3,7 +3,7 @@
 use super::Session;
 use crate::error::Error;
 use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
-use crate::mail::{Pacing, Payload, ProducerSignal, TxnHandle};
+use crate::mail::{OnDuplicate, Pacing, Payload, ProducerSignal, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Head, Identity};
 
@@ -73,10 +73,20 @@ impl Session {
             }
             Body::Uploaded => broker.finish_large(from),
         };
-        let identity = identity.map(|identity| from.scope(identity));
+        let identity = identity.map(|identity| self.identify(from, identity, txn));
         let result = broker.publish(from, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
         self.reading.observe(from, self.uses_credit);
         Ok(result)
+    }
+
+    /// Returns the identity under which the queues check a message for duplicates.
+    fn identify(&self, from: &Producer, identity: Identity, txn: Option<TxnHandle>) -> Identity {
+        let identity = from.scope(identity);
+        // A failed commit leaves a dead letter where it is, so the letter needs no new id.
+        if txn.is_some() && from.transacted_duplicates == OnDuplicate::FailTransaction {
+            return identity;
+        }
+        self.txns.received_letters.identify(identity)
     }
 
     /// Handles `Answer::Producer`, and publishes what is ready in the backlog.

@@ -218,6 +218,13 @@ impl Pump {
         mut message: Deliver,
         sink: &mut S,
     ) -> Result<(), Stopped> {
+        if message.dead_letter().is_some()
+            && let Content::Body(place) = message.content
+        {
+            let content = message.body.as_deref().unwrap_or_else(|| broker.body(place));
+            txns.received_letters.record(&message, content, broker.env().config.duplicate_ids.max);
+        }
+
         let (target, mut is_converted) = (sink.target(), false);
         // The OpenWire encoder converts a body in memory itself.
         if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
@@ -289,6 +296,12 @@ impl Pump {
         sink: &mut impl Sink,
     ) -> Result<(), Stopped> {
         let Some(Streaming { delivery, download, outline, .. }) = self.streaming.as_deref_mut() else { return Ok(()) };
+        if download.reads_first_chunk()
+            && let Some(start) = &chunk
+        {
+            txns.received_letters.record(&delivery.message, start, broker.env().config.duplicate_ids.max);
+        }
+
         match download.on_loaded(broker, chunk) {
             Ok(Progress::Preparing) => {}
             Ok(Progress::Ready(ready)) => *outline = Some(ready),

@@ -3,4 +3,5 @@
 pub(crate) mod client;
 mod message;
 
+mod duplicate_ids;
 mod producing;

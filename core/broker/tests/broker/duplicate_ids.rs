@@ -1,6 +1,8 @@
 //! Messages of others with a duplicate id: what comes again under one is confirmed and not stored, over crashes too, as long as the queue
 //! remembers it.
 
+mod dead_letters;
+
 use crate::coordinator::{commit, controlled, declare, discharge, end, prepare, start};
 use crate::world::{C, Msg, World, each, each_with};
 use packhorse_amqp10::codec::{ValueWriter, put_binary, put_string, put_ulong};

@@ -94,7 +94,8 @@ impl Incoming<'_> {
             .map_err(|error| invalid(format!("the message cannot be stored: {error}")))?;
         let (mut head, start) = amqp10::read(&view, self.header.durable, self.broker_ms);
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
-        Ok((Arrival { head, duplicate_id: amqp10::duplicate_id(&view)? }, start))
+        // As on Artemis, a dead letter that is sent back keeps its id, and so fails its transaction.
+        Ok((Arrival { head, duplicate_id: amqp10::stated_duplicate_id(&view)? }, start))
     }
 
     #[cold]

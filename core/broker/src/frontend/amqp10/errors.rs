@@ -58,7 +58,7 @@ impl From<Error> for Refused {
             ErrorKind::DuplicateUndecided => DEDUP_UNDECIDED,
             //= amqp10 4.5.9
             ErrorKind::UnknownTransaction => "amqp:transaction:unknown-id",
-            ErrorKind::RolledBack => "amqp:transaction:rollback",
+            ErrorKind::RolledBack | ErrorKind::Duplicate => "amqp:transaction:rollback",
             ErrorKind::TimedOut => "amqp:transaction:timeout",
         };
         Refused::new(condition, error.text)

@@ -39,6 +39,7 @@ fn exception_type(error: &Error) -> i32 {
         ErrorKind::Locked => 104,
         ErrorKind::Unauthorized => 105,
         ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => 111,
+        ErrorKind::Duplicate => 113,
         ErrorKind::Full | ErrorKind::DiskFull => 210,
         ErrorKind::NotImplemented => 213,
         _ => 999,

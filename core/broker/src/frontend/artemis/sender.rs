@@ -9,7 +9,7 @@ use crate::content::stomp::{Arrival, Target};
 use crate::content::{MAX_WHOLE_BYTES, stored_user_id};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published};
-use crate::mail::{LinkRef, Pacing, Payload, Receipt, TxnHandle};
+use crate::mail::{LinkRef, OnDuplicate, Pacing, Payload, Receipt, TxnHandle};
 use crate::session::{self, Body, KEPT_BYTES, Link};
 use bytes::Bytes;
 use packhorse_artemis::{Header, MULTICAST, Message, Packet, Text, Value, Wire, property};
@@ -47,7 +47,7 @@ impl Sender {
         if self.relay.is_some() {
             return Ok(());
         }
-        let Some(Link::Producer(relay)) = shared.opened.take() else {
+        let Some(Link::Producer(mut relay)) = shared.opened.take() else {
             let id = header
                 .properties
                 .find(property::CONNECTION_ID)
@@ -56,6 +56,7 @@ impl Sender {
             let link = shared.draw_link(channel)?;
             return shared.begin_open(broker, link, None, id, LinkSpec::PRODUCER);
         };
+        relay.transacted_duplicates = OnDuplicate::FailTransaction;
         self.relay = Some(relay);
         Ok(())
     }

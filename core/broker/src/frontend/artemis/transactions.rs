@@ -70,8 +70,11 @@ impl Work {
                 shared.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed))
             }
             _ if self.transacts_sends && self.failure.is_none() => {
-                self.failure =
-                    Some(Error::new(ErrorKind::RolledBack, format!("the transaction was rolled back: {}", error.text)));
+                self.failure = Some(match error.kind {
+                    // Applications catch this exception to learn that an earlier commit has succeeded.
+                    ErrorKind::Duplicate => error.clone(),
+                    _ => Error::new(ErrorKind::RolledBack, format!("the transaction was rolled back: {}", error.text)),
+                });
             }
             _ => {}
         }

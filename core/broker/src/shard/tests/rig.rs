@@ -407,6 +407,7 @@ impl Rig {
                 head: head(persistent),
                 payload,
                 identity: None,
+                on_duplicate: crate::mail::OnDuplicate::Skip,
                 completion: Completion::Stage(txn),
                 publisher: Default::default(),
                 pacing: Pacing::Credit,

@@ -258,3 +258,27 @@ fn a_batched_message_returns_in_order_when_its_consumer_closes() {
         assert_eq!(peek(world, "q"), Vec::from_iter((2..20).map(|n| n.to_string())).join(" "));
     });
 }
+
+#[test]
+fn a_dead_letter_with_a_duplicate_id_can_be_sent_back() {
+    each(|world| {
+        world.stomp("").expect(world, "SEND destination:q _AMQ_DUPL_ID:x persistent:true|order", "");
+        let worker = world.client("worker");
+        let link = world[worker].receiver("q", 1);
+        world.run();
+        world[worker].reject(link, 0, "app:failed", "bad order");
+        world[worker].close();
+
+        let mut reader = Jms::connect(world, "reader");
+        reader.ok(world, consume("DLQ", 1));
+        let Message { producer_id, destination, message_id, .. } = message("q", 9);
+        let letter = Message { producer_id, destination, message_id, transaction_id: local(1), ..reader.messages()[0] };
+
+        let mut sender = Jms::connect(world, "sender");
+        sender.tell(world, txn(Begin, local(1)));
+        sender.tell(world, letter);
+        sender.ok(world, txn(CommitOnePhase, local(1)));
+
+        assert_eq!(world.queue("q").counters.depth, 1);
+    });
+}
