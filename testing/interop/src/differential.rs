@@ -4,6 +4,7 @@
 mod compare;
 mod intended;
 mod peer;
+mod rabbitmq;
 mod script;
 mod shrink;
 mod side;
@@ -25,7 +26,7 @@ const BATCH_SIZE: usize = 100;
 /// How often a difference must appear again, at a slow pace, before it counts.
 const CONFIRMATIONS: usize = 2;
 
-const SUITES: &[Suite] = &[];
+const SUITES: &[Suite] = &[rabbitmq::SUITE];
 
 /// One protocol with its client and its reference broker.
 pub(crate) struct Suite {
@@ -61,6 +62,9 @@ pub(crate) struct Options {
     /// With --differential, the number of differences to shrink for each reference broker.
     #[arg(long, value_name = "COUNT", default_value_t = 5, requires = "differential")]
     shrink: usize,
+    /// With --differential, prints the selected scripts instead of running them.
+    #[arg(long, requires = "peer")]
+    print: bool,
 }
 
 /// A script with the name under which it is reported.
@@ -100,6 +104,13 @@ pub(crate) fn run(options: &Options, source: &Source, home: &Path, strict: bool)
     let mut skipped = 0;
 
     for suite in selected_suites(options)? {
+        if options.print {
+            for case in cases(suite, options)? {
+                println!("{}", case.script);
+            }
+            return Ok(true);
+        }
+
         let client = match peer::check_tools(suite).and_then(|()| install_client(suite, home)) {
             Ok(client) => client,
             Err(Missing::Tool(tool)) if !strict => {

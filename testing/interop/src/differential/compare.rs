@@ -35,13 +35,23 @@ pub(super) struct Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "step {}, {}", self.position + 1, self.step)?;
-        writeln!(formatter, "  peer:      {}", self.peer)?;
-        write!(formatter, "  Packhorse: {}", self.ours)?;
+        writeln!(formatter, "  peer:      {}", differing_fields(&self.peer, &self.ours))?;
+        write!(formatter, "  Packhorse: {}", differing_fields(&self.ours, &self.peer))?;
         if !self.lost.is_empty() {
             write!(formatter, "\n  only the peer delivered: {}", self.lost.join(", "))?;
         }
         Ok(())
     }
+}
+
+/// Returns `value` without the fields of nested objects that are equal in `other`.
+fn differing_fields(value: &Json, other: &Json) -> Json {
+    let (Json::Object(fields), Json::Object(_)) = (value, other) else {
+        return value.clone();
+    };
+
+    let differing = fields.iter().filter(|(name, field)| other.get(name) != Some(field));
+    differing.map(|(name, field)| (name.clone(), differing_fields(field, &other[name]))).collect()
 }
 
 pub(super) fn judge(script: &Script, observed: &Observed, intended: &[Intended]) -> Verdict {

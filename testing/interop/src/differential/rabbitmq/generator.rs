@@ -1,0 +1,497 @@
+//! Generates the script of a seed: an application that declares its topology, and then publishes and consumes.
+//!
+//! The generator guesses at the broker's state only to choose steps that are likely to have an effect.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use serde_json::{Value as Json, json};
+
+use super::super::script::Script;
+use super::topology::{
+    EXCHANGE_TYPES, LONG_TTL_MS, Queue, ROUTING_KEYS, SHORT_TTL_MS, Topology, chance, headers, pick,
+};
+
+/// The letter names the connection. Declarations run on `a1`, so that their errors leave the other channels open.
+const PUBLISHER: &str = "a2";
+const WORKERS: [&str; 3] = ["a3", "b1", "b2"];
+
+type Action = fn(&mut Generator);
+
+/// The actions with their relative frequencies.
+const ACTIONS: [(u32, Action); 15] = [
+    (26, Generator::publish),
+    (12, Generator::consume),
+    (10, Generator::get),
+    (26, Generator::settle),
+    (3, Generator::cancel),
+    (2, Generator::recover),
+    (2, Generator::change_prefetch),
+    (4, Generator::close_channel),
+    (3, Generator::disconnect),
+    (3, Generator::redeclare_queue),
+    (2, Generator::purge),
+    (2, Generator::delete_queue),
+    (3, Generator::change_binding),
+    (2, Generator::change_exchange),
+    (1, Generator::misuse_channel),
+];
+
+#[derive(Clone)]
+struct Consumer {
+    tag: String,
+    channel: &'static str,
+    queue: Queue,
+}
+
+#[derive(Default)]
+struct Channel {
+    is_transacted: bool,
+    may_hold_messages: bool,
+}
+
+struct Generator {
+    rng: Rng,
+    topology: Topology,
+    steps: Vec<Json>,
+    channels: BTreeMap<&'static str, Channel>,
+    consumers: Vec<Consumer>,
+    consumers_started: u32,
+    messages_published: u32,
+    /// The `expiration` of all messages. RabbitMQ expires a message only at the head of its queue.
+    expiration_ms: Option<u32>,
+}
+
+pub(super) fn generate(seed: u64) -> Script {
+    let mut rng = Rng::with_seed(seed);
+    let topology = Topology::draw(&mut rng);
+    let expiration_ms = chance(&mut rng, 12).then(|| pick(&mut rng, &[SHORT_TTL_MS, LONG_TTL_MS]));
+    let has_restart = chance(&mut rng, 30);
+
+    let mut generator = Generator {
+        steps: topology.setup(),
+        rng,
+        topology,
+        channels: BTreeMap::new(),
+        consumers: Vec::new(),
+        consumers_started: 0,
+        messages_published: 0,
+        expiration_ms,
+    };
+
+    if has_restart {
+        generator.act(10..20);
+        generator.restart();
+        generator.act(6..12);
+    } else {
+        generator.act(18..36);
+    }
+    Script::new(generator.steps)
+}
+
+impl Generator {
+    fn chance(&mut self, percent: u32) -> bool {
+        chance(&mut self.rng, percent)
+    }
+
+    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        pick(&mut self.rng, items)
+    }
+
+    /// Sets a flag of a step with the given probability. Flags are absent otherwise, which keeps scripts readable.
+    fn maybe_set(&mut self, step: &mut Json, flag: &str, percent: u32) {
+        if self.chance(percent) {
+            step[flag] = true.into();
+        }
+    }
+
+    /// Adds a number of steps in the range.
+    fn act(&mut self, steps: std::ops::Range<usize>) {
+        let end = self.steps.len() + self.rng.usize(steps);
+        let total: u32 = ACTIONS.iter().map(|(weight, _)| weight).sum();
+
+        while self.steps.len() < end {
+            let mut draw = self.rng.u32(..total);
+            for (weight, action) in ACTIONS {
+                if draw < weight {
+                    action(self);
+                    break;
+                }
+                draw -= weight;
+            }
+        }
+    }
+
+    fn main_queue(&mut self) -> Queue {
+        pick(&mut self.rng, &self.topology.queues)
+    }
+
+    fn any_queue(&mut self) -> Queue {
+        if !self.topology.side_queues.is_empty() && self.chance(15) {
+            return pick(&mut self.rng, &self.topology.side_queues);
+        }
+        self.main_queue()
+    }
+
+    /// Returns a worker's channel for a queue. Now and then it tries an exclusive queue from the wrong connection.
+    fn worker(&mut self, queue: &Queue) -> &'static str {
+        let channel = if queue.is_exclusive() && self.chance(90) { WORKERS[0] } else { self.pick(&WORKERS) };
+        self.open(channel);
+        channel
+    }
+
+    /// Chooses the mode of a channel that is not open yet.
+    fn open(&mut self, channel: &'static str) {
+        if self.channels.contains_key(channel) {
+            return;
+        }
+
+        let is_transacted = self.chance(if channel == PUBLISHER { 25 } else { 15 });
+        if is_transacted {
+            self.steps.push(json!({"do": "select_tx", "on": channel}));
+        } else if channel == PUBLISHER && self.chance(70) {
+            self.steps.push(json!({"do": "confirm", "on": channel}));
+        }
+        self.channels.insert(channel, Channel { is_transacted, may_hold_messages: false });
+    }
+
+    fn forget_channels(&mut self, prefix: &str) {
+        self.channels.retain(|name, _| !name.starts_with(prefix));
+        self.stop_consumers(|consumer| consumer.channel.starts_with(prefix));
+    }
+
+    /// Forgets consumers, and usually declares their auto-delete queues again.
+    fn stop_consumers(&mut self, has_stopped: impl Fn(&Consumer) -> bool) {
+        let stopped: Vec<Consumer> = self.consumers.extract_if(.., |consumer| has_stopped(consumer)).collect();
+
+        for consumer in stopped {
+            if consumer.queue.declaration["auto_delete"] == true && self.chance(85) {
+                self.declare(&consumer.queue);
+            }
+        }
+    }
+
+    fn declare(&mut self, queue: &Queue) {
+        self.steps.push(queue.declaration.clone());
+        self.steps.extend(queue.bindings.iter().cloned());
+    }
+
+    /// Declares the queues again that may have ended with their connection or the broker.
+    fn declare_transient_queues(&mut self) {
+        for queue in self.topology.queues.clone() {
+            if queue.is_exclusive() || queue.declaration["durable"] == false {
+                self.declare(&queue);
+            }
+        }
+    }
+
+    fn maybe_end_transaction(&mut self, channel: &'static str) {
+        if self.channels[channel].is_transacted && self.chance(70) {
+            let verb = if self.chance(75) { "commit" } else { "rollback" };
+            self.steps.push(json!({"do": verb, "on": channel}));
+        }
+    }
+
+    fn publish(&mut self) {
+        let channel = if self.chance(90) { PUBLISHER } else { self.pick(&WORKERS) };
+        self.open(channel);
+
+        let count = self.pick(&[1, 1, 1, 2, 2, 3, 3, 4, 6, 12, 25]);
+        let mut step = json!({"do": "publish", "on": channel, "first": self.messages_published + 1, "count": count});
+        self.messages_published += count;
+
+        if !self.topology.exchanges.is_empty() && self.chance(65) {
+            step["exchange"] = pick(&mut self.rng, &self.topology.exchanges).name.into();
+            step["key"] = self.pick(&ROUTING_KEYS).into();
+        } else if self.chance(96) {
+            step["key"] = self.main_queue().name.into();
+        } else {
+            step["key"] = "$missing".into();
+        }
+
+        self.maybe_set(&mut step, "mandatory", 30);
+        if self.chance(20) {
+            step["size"] = self.pick(&[10, 60, 300]).into();
+        }
+        step["properties"] = self.properties();
+
+        self.steps.push(step);
+        self.maybe_end_transaction(channel);
+    }
+
+    fn properties(&mut self) -> Json {
+        let mut properties = json!({});
+        if let Some(mode) = self.pick(&[None, None, Some(1), Some(2), Some(2), Some(2)]) {
+            properties["delivery_mode"] = mode.into();
+        }
+        if self.chance(35) {
+            properties["priority"] = self.priority().into();
+        }
+        if let Some(expiration_ms) = self.expiration_ms {
+            properties["expiration"] = expiration_ms.into();
+        }
+
+        let routes_by_headers = self.topology.exchanges.iter().any(|it| it.declaration["type"] == "headers");
+        if self.chance(if routes_by_headers { 85 } else { 10 }) {
+            properties["headers"] = headers(&mut self.rng);
+        }
+        if self.chance(10) {
+            properties["message_id"] = "id".into();
+            properties["correlation_id"] = "request".into();
+            properties["content_type"] = "text/plain".into();
+        }
+        properties
+    }
+
+    fn priority(&mut self) -> u8 {
+        self.rng.u8(0..=11)
+    }
+
+    fn consume(&mut self) {
+        let queue = self.any_queue();
+        let has_consumer = self.consumers.iter().any(|consumer| consumer.queue.name == queue.name);
+        if has_consumer && self.chance(50) {
+            return;
+        }
+
+        let channel = self.worker(&queue);
+        if self.chance(55) {
+            let count = self.pick(&[1, 1, 2, 3, 5, 0]);
+            self.steps.push(json!({"do": "qos", "on": channel, "count": count}));
+        }
+
+        self.consumers_started += 1;
+        let tag = format!("c{}", self.consumers_started);
+        let mut step = json!({"do": "consume", "on": channel, "queue": queue.name, "consumer": tag});
+        self.maybe_set(&mut step, "no_ack", 12);
+        self.maybe_set(&mut step, "exclusive", 6);
+        if self.chance(15) {
+            step["arguments"]["x-priority"] = self.rng.i8(-1..=2).into();
+        }
+        if self.chance(5) {
+            step["arguments"]["x-owner"] = "billing".into();
+        }
+
+        self.steps.push(step);
+        self.consumers.push(Consumer { tag, channel, queue });
+        self.channels.entry(channel).or_default().may_hold_messages = true;
+    }
+
+    fn get(&mut self) {
+        if self.messages_published == 0 {
+            return;
+        }
+
+        let queue = self.any_queue();
+        let channel = self.worker(&queue);
+        let mut step = json!({"do": "get", "on": channel, "queue": queue.name});
+        self.maybe_set(&mut step, "no_ack", 25);
+
+        self.steps.push(step);
+        self.channels.entry(channel).or_default().may_hold_messages = true;
+    }
+
+    /// Returns a channel that may have unacknowledged messages.
+    fn holder(&mut self) -> Option<&'static str> {
+        let holders = self.channels.iter().filter(|(_, channel)| channel.may_hold_messages);
+        let names: Vec<&'static str> = holders.map(|(name, _)| *name).collect();
+
+        if names.is_empty() || self.messages_published == 0 {
+            return None;
+        }
+        Some(self.pick(&names))
+    }
+
+    fn settle(&mut self) {
+        let Some(channel) = self.holder() else { return };
+
+        let verb = self.pick(&["ack", "ack", "nack", "nack", "nack", "reject"]);
+        let mut step = json!({"do": verb, "on": channel, "index": self.pick(&[0, 0, 1, 2, -1, -1])});
+        if verb != "reject" {
+            self.maybe_set(&mut step, "multiple", 45);
+        }
+        if verb != "ack" {
+            self.maybe_set(&mut step, "requeue", 50);
+        }
+
+        // A worker that has finished closes its channel without waiting.
+        if step["requeue"] != true && self.chance(15) {
+            step["close"] = true.into();
+            self.steps.push(step);
+            return self.forget_channels(channel);
+        }
+
+        self.steps.push(step);
+        self.maybe_end_transaction(channel);
+    }
+
+    fn cancel(&mut self) {
+        if self.consumers.is_empty() {
+            return;
+        }
+
+        let Consumer { tag, channel, .. } = pick(&mut self.rng, &self.consumers);
+        self.steps.push(json!({"do": "cancel", "on": channel, "consumer": tag}));
+        self.stop_consumers(|consumer| consumer.tag == tag);
+    }
+
+    fn recover(&mut self) {
+        if let Some(channel) = self.holder() {
+            self.steps.push(json!({"do": "recover", "on": channel}));
+        }
+    }
+
+    fn change_prefetch(&mut self) {
+        if let Some(channel) = self.holder() {
+            let mut step = json!({"do": "qos", "on": channel, "count": self.rng.u8(0..=4)});
+            self.maybe_set(&mut step, "global", 50);
+            self.steps.push(step);
+        }
+    }
+
+    fn close_channel(&mut self) {
+        let channel = if self.chance(25) { Some(PUBLISHER) } else { self.holder() };
+
+        if let Some(channel) = channel {
+            self.steps.push(json!({"do": "close", "on": channel}));
+            self.forget_channels(channel);
+        }
+    }
+
+    fn disconnect(&mut self) {
+        let connection = self.pick(&["a", "b", "b"]);
+        let mut step = json!({"do": "disconnect", "connection": connection});
+        self.maybe_set(&mut step, "abrupt", 50);
+
+        self.steps.push(step);
+        self.forget_channels(connection);
+        if connection == "a" {
+            self.declare_transient_queues();
+        }
+    }
+
+    fn restart(&mut self) {
+        self.steps.push(json!({"do": "restart"}));
+        self.forget_channels("");
+
+        for exchange in self.topology.exchanges.clone() {
+            if exchange.declaration["durable"] == false || exchange.declaration["auto_delete"] == true {
+                self.steps.push(exchange.declaration);
+            }
+        }
+        self.declare_transient_queues();
+    }
+
+    /// Declares a queue again: unchanged, passively, or with one difference.
+    fn redeclare_queue(&mut self) {
+        let queue = self.main_queue();
+        let mut step = queue.declaration.clone();
+        self.steps.push(step.clone());
+
+        match self.rng.u8(..9) {
+            0 => step = json!({"do": "declare", "on": "b3", "queue": queue.name, "passive": true}),
+            1 => step = json!({"do": "declare", "on": "a1", "queue": "$missing", "passive": true}),
+            2 => step["on"] = "b3".into(),
+            3 => step["arguments"] = json!({}),
+            4 | 5 => {
+                let flag = self.pick(&["durable", "exclusive", "auto_delete"]);
+                step[flag] = (step[flag] != true).into();
+            }
+            _ => {
+                let (name, value) = self.pick(&[
+                    ("x-max-length", json!(7)),
+                    ("x-message-ttl", json!(LONG_TTL_MS)),
+                    ("x-max-priority", json!(4)),
+                    ("x-queue-type", json!("classic")),
+                    ("x-queue-type", json!("quorum")),
+                    ("x-overflow", json!("drop-head")),
+                    ("x-single-active-consumer", json!(false)),
+                    ("x-dead-letter-exchange", json!("$missing")),
+                    ("x-owner", json!("shipping")),
+                ]);
+                step["arguments"][name] = value;
+            }
+        }
+        self.steps.push(step);
+    }
+
+    fn purge(&mut self) {
+        let queue = self.any_queue();
+        self.steps.push(json!({"do": "purge", "on": "a1", "queue": queue.name}));
+    }
+
+    fn delete_queue(&mut self) {
+        let queue = self.any_queue();
+        let mut step = json!({"do": "delete", "on": "a1", "queue": queue.name});
+        self.maybe_set(&mut step, "if_unused", 30);
+        self.maybe_set(&mut step, "if_empty", 40);
+        self.steps.push(step);
+
+        self.consumers.retain(|consumer| consumer.queue.name != queue.name);
+        if self.chance(85) {
+            self.declare(&queue);
+        }
+    }
+
+    fn change_binding(&mut self) {
+        if self.topology.exchanges.is_empty() {
+            return;
+        }
+
+        let queue = self.main_queue();
+        if !queue.bindings.is_empty() && self.chance(40) {
+            let mut step = self.pick(&queue.bindings);
+            step["do"] = "unbind".into();
+            return self.steps.push(step);
+        }
+
+        let mut step = pick(&mut self.rng, &self.topology.exchanges).binding(&mut self.rng);
+        match self.rng.u8(..10) {
+            0 => step["queue"] = "$missing".into(),
+            1 | 2 => step["destination"] = pick(&mut self.rng, &self.topology.exchanges).name.into(),
+            _ => step["queue"] = queue.name.into(),
+        }
+        if self.chance(15) {
+            step["do"] = "unbind".into();
+        }
+        self.steps.push(step);
+    }
+
+    fn change_exchange(&mut self) {
+        if self.topology.exchanges.is_empty() {
+            return;
+        }
+
+        let exchange = pick(&mut self.rng, &self.topology.exchanges);
+        let mut step = exchange.declaration.clone();
+        match self.rng.u8(..6) {
+            0 => step["passive"] = true.into(),
+            1 => step["type"] = self.pick(&EXCHANGE_TYPES).into(),
+            2 => step["arguments"] = json!({}),
+            3 => {
+                let flag = self.pick(&["durable", "auto_delete", "internal"]);
+                step[flag] = (step[flag] != true).into();
+            }
+            _ => {
+                step = json!({"do": "delete_exchange", "on": "a1", "exchange": exchange.name});
+                self.maybe_set(&mut step, "if_unused", 40);
+            }
+        }
+
+        self.steps.push(step);
+        if self.chance(80) {
+            self.steps.push(exchange.declaration);
+        }
+    }
+
+    /// Makes a mistake that closes a channel, unless the channel's mode happens to allow the step.
+    fn misuse_channel(&mut self) {
+        let Some(channel) = self.holder() else { return };
+
+        let verb = self.pick(&["ack_unknown", "ack_unknown", "commit", "rollback"]);
+        self.steps.push(json!({"do": verb, "on": channel}));
+        if verb == "ack_unknown" || !self.channels[channel].is_transacted {
+            self.forget_channels(channel);
+        }
+    }
+}
