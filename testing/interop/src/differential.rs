@@ -1,6 +1,7 @@
 //! Differential tests: a stock client runs generated scripts against Packhorse and against the broker that the client was
 //! written for, and what it observes must agree.
 
+mod artemis;
 mod compare;
 mod intended;
 mod peer;
@@ -26,7 +27,7 @@ const BATCH_SIZE: usize = 100;
 /// How often a difference must appear again, at a slow pace, before it counts.
 const CONFIRMATIONS: usize = 2;
 
-const SUITES: &[Suite] = &[rabbitmq::SUITE];
+const SUITES: &[Suite] = &[rabbitmq::SUITE, artemis::SUITE];
 
 /// One protocol with its client and its reference broker.
 pub(crate) struct Suite {

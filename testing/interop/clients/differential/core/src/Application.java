@@ -1,0 +1,391 @@
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
+import jakarta.jms.DeliveryMode;
+import jakarta.jms.Destination;
+import jakarta.jms.JMSException;
+import jakarta.jms.Message;
+import jakarta.jms.MessageConsumer;
+import jakarta.jms.MessageProducer;
+import jakarta.jms.Queue;
+import jakarta.jms.QueueBrowser;
+import jakarta.jms.Session;
+import jakarta.jms.TemporaryQueue;
+import jakarta.jms.TemporaryTopic;
+import jakarta.jms.Topic;
+import jakarta.jms.XAConnection;
+import jakarta.jms.XASession;
+import java.util.ArrayList;
+import java.util.Enumeration;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.TreeSet;
+import java.util.concurrent.ConcurrentHashMap;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import org.apache.activemq.artemis.api.core.ActiveMQException;
+import org.apache.activemq.artemis.api.core.client.ClientSessionFactory;
+import org.apache.activemq.artemis.api.jms.ActiveMQJMSConstants;
+import org.apache.activemq.artemis.jms.client.ActiveMQConnection;
+import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
+import org.apache.activemq.artemis.jms.client.ActiveMQDestination;
+
+/** The JMS application that one script describes. Each step has taken effect in the broker before the next one begins. */
+final class Application {
+    /** How long a broker gets for work that no response waits for, at the normal pace. */
+    private static final int QUIET_MILLISECONDS = 40;
+    private static final Map<String, ActiveMQConnectionFactory> FACTORIES = new ConcurrentHashMap<>();
+    private static final Map<String, Integer> MODES = Map.of(
+        "auto", Session.AUTO_ACKNOWLEDGE,
+        "client", Session.CLIENT_ACKNOWLEDGE,
+        "dups-ok", Session.DUPS_OK_ACKNOWLEDGE,
+        "individual", ActiveMQJMSConstants.INDIVIDUAL_ACKNOWLEDGE,
+        "transacted", Session.SESSION_TRANSACTED);
+
+    /** The resource is null unless it is an XA session. */
+    private record OpenSession(ActiveMQConnection connection, Session jms, XAResource resource, List<Message> unacknowledged) { }
+
+    /** The messages of a volatile consumer end with it or with its connection. */
+    private record OpenConsumer(OpenSession session, MessageConsumer jms, boolean isVolatile) { }
+
+    private final String script;
+    private final String prefix;
+    private final Branches branches;
+    private final Map<String, ActiveMQConnection> connections = new TreeMap<>();
+    private final Map<String, OpenSession> sessions = new TreeMap<>();
+    private final Map<String, OpenConsumer> consumers = new TreeMap<>();
+    private final Map<String, Destination> temporaries = new TreeMap<>();
+    /** The broker's names of the queues and durable subscriptions that the script may have created. */
+    private final Set<String> queues = new TreeSet<>();
+    private int port;
+    private int pace;
+
+    Application(String script) {
+        this.script = script;
+        prefix = script + "-";
+        branches = new Branches(script);
+    }
+
+    void setBroker(int port, int pace) {
+        this.port = port;
+        this.pace = pace;
+    }
+
+    JsonElement run(Step step) throws InterruptedException {
+        try {
+            return step.text("session") == null ? runOutsideSession(step) : runInSession(step);
+        } catch (Step.Skipped skipped) {
+            return Observe.SKIPPED;
+        } catch (JMSException | XAException error) {
+            return Observe.error(error);
+        }
+    }
+
+    private JsonElement runOutsideSession(Step step) throws JMSException, XAException, InterruptedException {
+        switch (step.text("do")) {
+            case "connect" -> connect(step);
+            case "disconnect" -> disconnect(step.find("connection", connections));
+            case "receive" -> {
+                return Observe.messages(receive(step.find("consumer", consumers), step.number("count", 1)));
+            }
+            case "close-consumer" -> closeConsumer(step);
+            case "delete-temporary" -> deleteTemporary(step.find("name", temporaries));
+            case "restart" -> forgetConnections();
+            default -> throw new IllegalArgumentException("unknown step " + step.fields());
+        }
+        return Observe.OK;
+    }
+
+    private JsonElement runInSession(Step step) throws JMSException, XAException, InterruptedException {
+        if (step.text("do").equals("open-session")) {
+            openSession(step);
+            return Observe.OK;
+        }
+
+        OpenSession session = step.find("session", sessions);
+        if (step.text("do").equals("close-session")) {
+            closeSession(session);
+            return Observe.OK;
+        }
+
+        try {
+            return work(step, session);
+        } finally {
+            awaitBroker(session);
+        }
+    }
+
+    private JsonElement work(Step step, OpenSession session) throws JMSException, XAException, InterruptedException {
+        switch (step.text("do")) {
+            case "send" -> send(step, session.jms());
+            case "consume" -> consume(step, session);
+            case "browse" -> {
+                Queue queue = (Queue) destination(step.text("from"), session.jms());
+                return Observe.messages(browse(session.jms(), queue, step.text("selector")));
+            }
+            case "acknowledge" -> acknowledge(session, step.number("index", 0));
+            case "recover" -> {
+                session.unacknowledged().clear();
+                session.jms().recover();
+            }
+            case "commit" -> session.jms().commit();
+            case "rollback" -> session.jms().rollback();
+            case "unsubscribe" -> session.jms().unsubscribe(prefix + step.text("subscription"));
+            case "create-temporary" -> createTemporary(step.text("name"), session.jms());
+            case "retry-dead-letter" -> {
+                return retryDeadLetter(step, session.jms());
+            }
+            default -> {
+                Step.skipUnless(session.resource() != null);
+                return branches.run(step, session.resource());
+            }
+        }
+        return Observe.OK;
+    }
+
+    /** Makes a round trip, which follows the session's packets that have no response. */
+    private static void awaitBroker(OpenSession session) throws JMSException {
+        session.jms().createQueue(DeadLetters.QUEUE);
+    }
+
+    private void awaitQuiet() throws InterruptedException {
+        Thread.sleep((long) QUIET_MILLISECONDS * pace);
+    }
+
+    /** Without prefetch, a message stays in its queue until a step receives it, so that consumers cannot race. */
+    private ActiveMQConnectionFactory factory(boolean prefetches) {
+        String url = "tcp://127.0.0.1:" + port + "?blockOnNonDurableSend=true" + (prefetches ? "" : "&consumerWindowSize=0");
+        return FACTORIES.computeIfAbsent(url, ActiveMQConnectionFactory::new);
+    }
+
+    private void connect(Step step) throws JMSException {
+        Step.skipUnless(!connections.containsKey(step.text("connection")));
+
+        ActiveMQConnection connection = (ActiveMQConnection) factory(step.flag("prefetch")).createXAConnection();
+        try {
+            if (step.text("clientId") != null) {
+                connection.setClientID(prefix + step.text("clientId"));
+            }
+            connection.start();
+        } catch (JMSException error) {
+            connection.close();
+            throw error;
+        }
+        connections.put(step.text("connection"), connection);
+    }
+
+    private void disconnect(ActiveMQConnection connection) throws JMSException, XAException, InterruptedException {
+        try {
+            for (OpenSession session : sessions.values()) {
+                if (session.connection() == connection) {
+                    branches.delist(session.resource());
+                }
+            }
+        } finally {
+            connections.values().remove(connection);
+            sessions.values().removeIf(session -> session.connection() == connection);
+            consumers.values().removeIf(consumer -> consumer.session().connection() == connection);
+            connection.close();
+            awaitQuiet();
+        }
+    }
+
+    /** Releases the connections that a restart of the broker has broken. */
+    private void forgetConnections() throws JMSException {
+        branches.forgetUnprepared();
+        consumers.clear();
+        sessions.clear();
+        temporaries.clear();
+        for (ActiveMQConnection connection : connections.values()) {
+            connection.close();
+        }
+        connections.clear();
+    }
+
+    private void openSession(Step step) throws JMSException {
+        Step.skipUnless(!sessions.containsKey(step.text("session")));
+        ActiveMQConnection connection = step.find("connection", connections);
+
+        OpenSession session;
+        if (step.text("mode").equals("xa")) {
+            XASession jms = ((XAConnection) connection).createXASession();
+            session = new OpenSession(connection, jms, jms.getXAResource(), new ArrayList<>());
+        } else {
+            session = new OpenSession(connection, connection.createSession(MODES.get(step.text("mode"))), null, new ArrayList<>());
+        }
+        sessions.put(step.text("session"), session);
+    }
+
+    private void closeSession(OpenSession session) throws JMSException, XAException, InterruptedException {
+        try {
+            branches.delist(session.resource());
+        } finally {
+            sessions.values().removeIf(other -> other == session);
+            consumers.values().removeIf(consumer -> consumer.session() == session);
+            session.jms().close();
+            awaitQuiet();
+        }
+    }
+
+    /** The name tells the kind, as in queue1, topic1, temporary-queue1 and temporary-topic1. */
+    private Destination destination(String name, Session session) throws JMSException {
+        if (name.startsWith("queue")) {
+            queues.add(prefix + name);
+            return session.createQueue(prefix + name);
+        }
+        if (name.startsWith("topic")) {
+            return session.createTopic(prefix + name);
+        }
+
+        Step.skipUnless(temporaries.containsKey(name));
+        return temporaries.get(name);
+    }
+
+    private void createTemporary(String name, Session session) throws JMSException {
+        temporaries.put(name, name.startsWith("temporary-queue") ? session.createTemporaryQueue() : session.createTemporaryTopic());
+    }
+
+    private static void deleteTemporary(Destination destination) throws JMSException {
+        if (destination instanceof TemporaryQueue queue) {
+            queue.delete();
+        } else {
+            ((TemporaryTopic) destination).delete();
+        }
+    }
+
+    private void send(Step step, Session session) throws JMSException {
+        Message message = session.createTextMessage(step.text("body"));
+        message.setStringProperty("script", script);
+        message.setStringProperty("name", step.text("body"));
+        if (step.text("color") != null) {
+            message.setStringProperty("color", step.text("color"));
+        }
+        if (step.text("size") != null) {
+            message.setIntProperty("size", step.number("size", 0));
+        }
+        if (step.text("id") != null) {
+            message.setStringProperty(Observe.DUPLICATE_ID, step.text("id"));
+        }
+
+        int mode = step.flag("nonPersistent") ? DeliveryMode.NON_PERSISTENT : DeliveryMode.PERSISTENT;
+        try (MessageProducer producer = session.createProducer(destination(step.text("to"), session))) {
+            producer.send(message, mode, step.number("priority", Message.DEFAULT_PRIORITY), 0);
+        }
+    }
+
+    private void consume(Step step, OpenSession session) throws JMSException {
+        Step.skipUnless(!consumers.containsKey(step.text("consumer")));
+
+        Session jms = session.jms();
+        Destination from = destination(step.text("from"), jms);
+        String selector = step.text("selector");
+        String subscription = prefix + step.text("subscription");
+        boolean isDurable = step.flag("durable");
+        if (isDurable) {
+            queues.add(ActiveMQDestination.createQueueNameForSubscription(true, session.connection().getClientID(), subscription).toString());
+        }
+
+        MessageConsumer consumer;
+        if (step.flag("shared") && isDurable) {
+            consumer = jms.createSharedDurableConsumer((Topic) from, subscription, selector);
+        } else if (step.flag("shared")) {
+            consumer = jms.createSharedConsumer((Topic) from, subscription, selector);
+        } else if (isDurable) {
+            consumer = jms.createDurableConsumer((Topic) from, subscription, selector, step.flag("noLocal"));
+        } else {
+            consumer = jms.createConsumer(from, selector, step.flag("noLocal"));
+        }
+
+        boolean isVolatile = !isDurable && !step.text("from").startsWith("queue");
+        consumers.put(step.text("consumer"), new OpenConsumer(session, consumer, isVolatile));
+    }
+
+    private void closeConsumer(Step step) throws JMSException, InterruptedException {
+        OpenConsumer consumer = step.find("consumer", consumers);
+        consumers.remove(step.text("consumer"));
+        consumer.jms().close();
+        awaitQuiet();
+    }
+
+    private static List<Message> receive(OpenConsumer consumer, int count) throws JMSException {
+        List<Message> messages = new ArrayList<>();
+        while (messages.size() < count) {
+            Message message = consumer.jms().receiveNoWait();
+            if (message == null) {
+                break;
+            }
+            messages.add(message);
+        }
+
+        consumer.session().unacknowledged().addAll(messages);
+        awaitBroker(consumer.session());
+        return messages;
+    }
+
+    static List<Message> browse(Session session, Queue queue, String selector) throws JMSException {
+        List<Message> messages = new ArrayList<>();
+        try (QueueBrowser browser = session.createBrowser(queue, selector)) {
+            Enumeration<?> enumeration = browser.getEnumeration();
+            while (enumeration.hasMoreElements()) {
+                messages.add((Message) enumeration.nextElement());
+            }
+        }
+        return messages;
+    }
+
+    private static void acknowledge(OpenSession session, int index) throws JMSException {
+        List<Message> messages = session.unacknowledged();
+        Step.skipUnless(!messages.isEmpty());
+
+        messages.remove(index % messages.size()).acknowledge();
+    }
+
+    /** Receives a dead letter and sends it on, as an operator's tool does. */
+    private JsonElement retryDeadLetter(Step step, Session session) throws JMSException, InterruptedException {
+        Destination to = destination(step.text("to"), session);
+        awaitQuiet();
+
+        Message letter = DeadLetters.takeFirst(session, script);
+        Step.skipUnless(letter != null);
+        JsonObject seen = Observe.message(letter);
+
+        try (MessageProducer producer = session.createProducer(to)) {
+            producer.send(letter);
+        }
+        return seen;
+    }
+
+    /** Receives everything that is left, and deletes the script's queues. */
+    JsonElement finish() throws Exception {
+        JsonObject seen = new JsonObject();
+        try {
+            for (Map.Entry<String, OpenConsumer> entry : consumers.entrySet()) {
+                if (entry.getValue().isVolatile()) {
+                    seen.add(entry.getKey(), Observe.messages(receive(entry.getValue(), Integer.MAX_VALUE)));
+                }
+            }
+            for (ActiveMQConnection connection : List.copyOf(connections.values())) {
+                disconnect(connection);
+            }
+            collectLeftovers(seen);
+        } catch (JMSException | XAException | ActiveMQException error) {
+            seen.add("failure", Observe.error(error));
+        }
+        return seen;
+    }
+
+    private void collectLeftovers(JsonObject seen) throws Exception {
+        try (ActiveMQConnection connection = (ActiveMQConnection) factory(false).createXAConnection()) {
+            connection.start();
+            seen.add("branches", branches.completeAll(((XAConnection) connection).createXASession().getXAResource()));
+
+            awaitQuiet();
+            seen.add("deadLetters", Observe.messages(DeadLetters.takeAll(connection.createSession(), script)));
+        }
+
+        try (ClientSessionFactory core = factory(false).getServerLocator().createSessionFactory()) {
+            seen.add("queues", Leftovers.collect(core, queues, prefix));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+import com.google.gson.JsonArray;
+import com.google.gson.JsonElement;
+import com.google.gson.JsonPrimitive;
+import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
+import java.util.Map;
+import java.util.TreeMap;
+import java.util.TreeSet;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import javax.transaction.xa.Xid;
+import org.apache.activemq.artemis.core.transaction.impl.XidImpl;
+
+/** The transaction manager of one script. It skips the steps that the XA specification forbids a manager. */
+final class Branches {
+    private enum State { ACTIVE, SUSPENDED, ENDED, FAILED, PREPARED }
+
+    private static final class Branch {
+        private Xid xid;
+        private State state;
+        /** The resource that has worked in the branch most recently. */
+        private XAResource worker;
+    }
+
+    private final byte[] globalId;
+    private final Map<String, Branch> branches = new TreeMap<>();
+
+    Branches(String script) {
+        globalId = script.getBytes(StandardCharsets.UTF_8);
+    }
+
+    JsonElement run(Step step, XAResource resource) throws XAException {
+        switch (step.text("do")) {
+            case "xa-start" -> start(step.text("branch"), resource);
+            case "xa-suspend" -> end(step.find("branch", branches), resource, XAResource.TMSUSPEND, State.SUSPENDED);
+            case "xa-end" -> end(step.find("branch", branches), resource, XAResource.TMSUCCESS, State.ENDED);
+            case "xa-fail" -> end(step.find("branch", branches), resource, XAResource.TMFAIL, State.FAILED);
+            case "xa-prepare" -> {
+                return prepare(step.find("branch", branches), resource);
+            }
+            case "xa-commit" -> commit(step, resource);
+            case "xa-rollback" -> rollBack(step, resource);
+            case "xa-recover" -> {
+                return recover(resource);
+            }
+            default -> throw new IllegalArgumentException("unknown step " + step.fields());
+        }
+        return Observe.OK;
+    }
+
+    /** Starts a new branch, resumes a suspended one, or joins one that has ended. */
+    private void start(String name, XAResource resource) throws XAException {
+        for (Branch other : branches.values()) {
+            Step.skipUnless(other.worker != resource || other.state != State.ACTIVE);
+        }
+
+        Branch branch = branches.get(name);
+        if (branch == null) {
+            branch = new Branch();
+            branch.xid = new XidImpl(name.getBytes(StandardCharsets.UTF_8), 1, globalId);
+            resource.start(branch.xid, XAResource.TMNOFLAGS);
+            branches.put(name, branch);
+        } else if (branch.state == State.SUSPENDED) {
+            Step.skipUnless(branch.worker == resource);
+            resource.start(branch.xid, XAResource.TMRESUME);
+        } else {
+            Step.skipUnless(branch.state == State.ENDED);
+            resource.start(branch.xid, XAResource.TMJOIN);
+        }
+
+        branch.state = State.ACTIVE;
+        branch.worker = resource;
+    }
+
+    private void end(Branch branch, XAResource resource, int flag, State next) throws XAException {
+        Step.skipUnless(branch.state == State.ACTIVE && branch.worker == resource);
+
+        branch.state = State.FAILED;
+        resource.end(branch.xid, flag);
+        branch.state = next;
+    }
+
+    private JsonElement prepare(Branch branch, XAResource resource) throws XAException {
+        Step.skipUnless(branch.state == State.ENDED);
+
+        branch.state = State.FAILED;
+        int vote = resource.prepare(branch.xid);
+        branch.state = State.PREPARED;
+        return new JsonPrimitive(vote == XAResource.XA_OK ? "ok" : "read-only");
+    }
+
+    private void commit(Step step, XAResource resource) throws XAException {
+        Branch branch = step.find("branch", branches);
+        Step.skipUnless(branch.state == State.ENDED || branch.state == State.PREPARED);
+
+        branches.remove(step.text("branch"));
+        resource.commit(branch.xid, branch.state == State.ENDED);
+    }
+
+    private void rollBack(Step step, XAResource resource) throws XAException {
+        Branch branch = step.find("branch", branches);
+        Step.skipUnless(branch.state != State.ACTIVE && branch.state != State.SUSPENDED);
+
+        branches.remove(step.text("branch"));
+        resource.rollback(branch.xid);
+    }
+
+    /** Returns the names of this script's prepared branches. */
+    private JsonArray recover(XAResource resource) throws XAException {
+        TreeSet<String> names = new TreeSet<>();
+        for (Xid xid : resource.recover(XAResource.TMSTARTRSCAN)) {
+            if (Arrays.equals(xid.getGlobalTransactionId(), globalId)) {
+                names.add(new String(xid.getBranchQualifier(), StandardCharsets.UTF_8));
+            }
+        }
+
+        JsonArray seen = new JsonArray();
+        names.forEach(seen::add);
+        return seen;
+    }
+
+    /** Ends the resource's work before its session closes, as an application server does. */
+    void delist(XAResource resource) throws XAException {
+        for (Branch branch : branches.values()) {
+            if (branch.worker == resource && (branch.state == State.ACTIVE || branch.state == State.SUSPENDED)) {
+                branch.state = State.FAILED;
+                resource.end(branch.xid, XAResource.TMSUCCESS);
+                branch.state = State.ENDED;
+            }
+        }
+    }
+
+    /** A restart of the broker ends all branches but the prepared ones. */
+    void forgetUnprepared() {
+        branches.values().removeIf(branch -> branch.state != State.PREPARED);
+    }
+
+    /** Commits the prepared branches and rolls back the others. Returns the outcome for each. */
+    JsonArray completeAll(XAResource resource) {
+        JsonArray seen = new JsonArray();
+        for (Branch branch : branches.values()) {
+            try {
+                if (branch.state == State.PREPARED) {
+                    resource.commit(branch.xid, false);
+                } else {
+                    resource.rollback(branch.xid);
+                }
+                seen.add(Observe.OK);
+            } catch (XAException error) {
+                seen.add(Observe.error(error));
+            }
+        }
+        return seen;
+    }
+}

@@ -1,0 +1,31 @@
+//! The suite that compares Packhorse with Artemis, through the JMS API of its Core client.
+
+mod generator;
+mod profile;
+
+use super::Suite;
+use crate::install;
+
+/// The deliveries before a message is dead-lettered. Both brokers have this limit instead of their default of 10.
+const DELIVERY_LIMIT: u32 = 3;
+
+/// Adds the address settings that `artemis create` writes. The compiler flag shortens the many restarts.
+const PEER_OPTIONS: &str = "-XX:TieredStopAtLevel=1 \
+    -Dbrokerconfig.addressSettings.#.defaultAddressRoutingType=MULTICAST \
+    -Dbrokerconfig.addressSettings.#.defaultQueueRoutingType=MULTICAST \
+    -Dbrokerconfig.addressSettings.#.autoDeleteQueues=false \
+    -Dbrokerconfig.addressSettings.#.autoDeleteAddresses=false \
+    -Dbrokerconfig.addressSettings.#.maxDeliveryAttempts=3 \
+    -Dbrokerconfig.addressSettings.#.deadLetterAddress=DLQ \
+    -Dbrokerconfig.addressConfigurations.DLQ.routingTypes=ANYCAST \
+    -Dbrokerconfig.addressConfigurations.DLQ.queueConfigs.DLQ.routingType=ANYCAST";
+
+pub(super) const SUITE: Suite = Suite {
+    name: "artemis",
+    peer_script: "artemis-embedded",
+    peer_environment: &[("JDK_JAVA_OPTIONS", PEER_OPTIONS)],
+    broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
+    install_client: install::differential_core,
+    generate: generator::generate,
+    intended: &[],
+};

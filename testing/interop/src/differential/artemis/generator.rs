@@ -1,0 +1,583 @@
+//! Generates the script of a JMS application from a seed.
+//!
+//! The generator tracks what the script has opened, and assumes that every step succeeds. It predicts no results.
+
+use fastrand::Rng;
+use serde_json::{Value as Json, json};
+
+use super::super::script::Script;
+use super::DELIVERY_LIMIT;
+use super::profile::{Mode, Profile, percent};
+
+const MAX_CONNECTIONS: usize = 3;
+const MAX_SESSIONS: usize = 4;
+const MAX_CONSUMERS: usize = 4;
+
+/// An action adds no step if it does not apply.
+type Action = fn(&mut Generator) -> Option<()>;
+
+/// The actions with their weights.
+const ACTIONS: &[(u32, Action)] = &[
+    (3, Generator::connect),
+    (3, Generator::disconnect),
+    (6, Generator::open_session),
+    (4, Generator::close_session),
+    (12, Generator::consume),
+    (6, Generator::close_consumer),
+    (16, Generator::send_batch),
+    (6, Generator::repeat_batch),
+    (20, Generator::receive),
+    (4, Generator::fail_repeatedly),
+    (8, Generator::complete_any),
+    (6, Generator::continue_branch),
+    (3, Generator::browse),
+    (3, Generator::unsubscribe),
+    (3, Generator::retry_dead_letter),
+    (8, Generator::manage_temporary),
+];
+
+#[derive(Clone)]
+struct Connection {
+    name: String,
+    client_id: Option<&'static str>,
+}
+
+#[derive(Clone)]
+struct Session {
+    name: String,
+    connection: Connection,
+    mode: Mode,
+}
+
+#[derive(Clone)]
+struct Consumer {
+    name: String,
+    session: Session,
+    from: String,
+    /// Identifies the queue or subscription, for whose messages consumers compete.
+    source: String,
+}
+
+struct Temporary {
+    name: String,
+    connection: String,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum BranchState {
+    Active,
+    Suspended,
+    Ended,
+    Prepared,
+}
+
+struct Branch {
+    name: String,
+    /// The session that has worked in it most recently.
+    session: String,
+    state: BranchState,
+}
+
+struct Generator {
+    rng: Rng,
+    profile: Profile,
+    steps: Vec<Json>,
+    last_number: usize,
+    connections: Vec<Connection>,
+    sessions: Vec<Session>,
+    consumers: Vec<Consumer>,
+    temporaries: Vec<Temporary>,
+    branches: Vec<Branch>,
+    /// The `send` steps of each batch.
+    batches: Vec<Vec<Json>>,
+    may_have_dead_letters: bool,
+}
+
+pub(super) fn generate(seed: u64) -> Script {
+    let mut rng = Rng::with_seed(seed);
+    let profile = Profile::draw(&mut rng);
+    let length = profile.length;
+    let restart_after = profile.restart_after;
+    let mut generator = Generator::new(rng, profile);
+
+    if let Some(count) = restart_after {
+        generator.extend_to(count);
+        generator.restart();
+    }
+    generator.extend_to(length);
+    Script::new(generator.steps)
+}
+
+fn is_queue(destination: &str) -> bool {
+    destination.contains("queue")
+}
+
+fn is_temporary(destination: &str) -> bool {
+    destination.starts_with("temporary")
+}
+
+impl Generator {
+    fn new(rng: Rng, profile: Profile) -> Generator {
+        Generator {
+            rng,
+            profile,
+            steps: Vec::new(),
+            last_number: 0,
+            connections: Vec::new(),
+            sessions: Vec::new(),
+            consumers: Vec::new(),
+            temporaries: Vec::new(),
+            branches: Vec::new(),
+            batches: Vec::new(),
+            may_have_dead_letters: false,
+        }
+    }
+
+    fn extend_to(&mut self, length: usize) {
+        while self.steps.len() < length {
+            let action = self.next_action();
+            action(self);
+        }
+    }
+
+    fn next_action(&mut self) -> Action {
+        if self.connections.is_empty() {
+            return Generator::connect;
+        }
+        if self.sessions.is_empty() {
+            return Generator::open_session;
+        }
+        if self.consumers.is_empty() && self.percent(40) {
+            return Generator::consume;
+        }
+
+        let mut remaining = self.rng.u32(..ACTIONS.iter().map(|(weight, _)| weight).sum::<u32>());
+        for (weight, action) in ACTIONS {
+            if remaining < *weight {
+                return *action;
+            }
+            remaining -= weight;
+        }
+        unreachable!("the draw is below the sum of the weights")
+    }
+
+    fn percent(&mut self, share: u8) -> bool {
+        percent(&mut self.rng, share)
+    }
+
+    fn new_name(&mut self, kind: &str) -> String {
+        self.last_number += 1;
+        format!("{kind}{}", self.last_number)
+    }
+
+    /// Adds a step without its fields that are null or false.
+    fn push(&mut self, mut step: Json) {
+        if let Some(fields) = step.as_object_mut() {
+            fields.retain(|_, value| !value.is_null() && *value != false);
+        }
+        self.steps.push(step);
+    }
+
+    fn any_session(&mut self) -> Option<Session> {
+        self.rng.choice(&self.sessions).cloned()
+    }
+
+    fn any_selector(&mut self) -> Option<&'static str> {
+        if self.percent(40) {
+            return None;
+        }
+        self.rng.choice(&self.profile.selectors).copied()
+    }
+
+    fn any_destination(&mut self) -> Option<String> {
+        if !self.temporaries.is_empty() && self.percent(60) {
+            return self.rng.choice(&self.temporaries).map(|temporary| temporary.name.clone());
+        }
+        self.rng.choice(&self.profile.destinations).map(|name| (*name).to_owned())
+    }
+
+    fn connect(&mut self) -> Option<()> {
+        if self.connections.len() == MAX_CONNECTIONS {
+            return None;
+        }
+
+        let client_id = self.rng.choice([Some("app1"), Some("app1"), Some("app1"), Some("app2"), None, None])?;
+        let name = self.new_name("connection");
+        let prefetch = self.profile.prefetches;
+        self.push(json!({"do": "connect", "connection": name, "clientId": client_id, "prefetch": prefetch}));
+
+        let is_taken = client_id.is_some() && self.connections.iter().any(|other| other.client_id == client_id);
+        if is_taken {
+            return None;
+        }
+
+        let connection = Connection { name, client_id };
+        self.connections.push(connection.clone());
+        self.open_session_on(connection)
+    }
+
+    fn disconnect(&mut self) -> Option<()> {
+        let name = self.rng.choice(&self.connections)?.name.clone();
+        self.push(json!({"do": "disconnect", "connection": name}));
+
+        self.connections.retain(|connection| connection.name != name);
+        self.temporaries.retain(|temporary| temporary.connection != name);
+        self.forget_sessions(|session| session.connection.name == name);
+        Some(())
+    }
+
+    fn restart(&mut self) {
+        if self.percent(50) {
+            while self.disconnect().is_some() {}
+        }
+        self.push(json!({"do": "restart"}));
+
+        self.connections.clear();
+        self.temporaries.clear();
+        self.forget_sessions(|_| true);
+        self.branches.retain(|branch| branch.state == BranchState::Prepared);
+    }
+
+    fn open_session(&mut self) -> Option<()> {
+        let connection = self.rng.choice(&self.connections)?.clone();
+        self.open_session_on(connection)
+    }
+
+    fn open_session_on(&mut self, connection: Connection) -> Option<()> {
+        if self.sessions.len() == MAX_SESSIONS {
+            return None;
+        }
+
+        let mode = *self.rng.choice(&self.profile.modes)?;
+        let name = self.new_name("session");
+        self.push(json!({"do": "open-session", "session": name, "connection": connection.name, "mode": mode.name()}));
+        self.sessions.push(Session { name, connection, mode });
+        Some(())
+    }
+
+    fn close_session(&mut self) -> Option<()> {
+        let name = self.any_session()?.name;
+        self.push(json!({"do": "close-session", "session": name}));
+        self.forget_sessions(|session| session.name == name);
+        Some(())
+    }
+
+    /// The client ends the work of a session in its branches before it closes the session.
+    fn forget_sessions(&mut self, is_closed: impl Fn(&Session) -> bool) {
+        self.consumers.retain(|consumer| !is_closed(&consumer.session));
+        self.sessions.retain(|session| !is_closed(session));
+
+        for branch in &mut self.branches {
+            let has_session = self.sessions.iter().any(|session| session.name == branch.session);
+            if !has_session && branch.state != BranchState::Prepared {
+                branch.state = BranchState::Ended;
+            }
+        }
+    }
+
+    fn manage_temporary(&mut self) -> Option<()> {
+        if !self.profile.has_temporaries {
+            return None;
+        }
+
+        if self.temporaries.is_empty() {
+            let session = self.any_session()?;
+            let kind = if self.percent(70) { "temporary-queue" } else { "temporary-topic" };
+            let name = self.new_name(kind);
+            self.push(json!({"do": "create-temporary", "session": session.name, "name": name}));
+            self.temporaries.push(Temporary { name, connection: session.connection.name });
+        } else if self.percent(25) {
+            let name = self.temporaries[0].name.clone();
+            self.push(json!({"do": "delete-temporary", "name": name}));
+            if self.consumers.iter().all(|consumer| consumer.from != name) {
+                self.temporaries.clear();
+            }
+        }
+        Some(())
+    }
+
+    fn consume(&mut self) -> Option<()> {
+        if self.consumers.len() == MAX_CONSUMERS {
+            return None;
+        }
+
+        let session = self.any_session()?;
+        let from = self.any_destination()?;
+        let name = self.new_name("consumer");
+        let selector = self.any_selector();
+        let mut step =
+            json!({"do": "consume", "consumer": name, "session": session.name, "from": from, "selector": selector});
+
+        let source = if is_queue(&from) { from.clone() } else { self.add_subscription(&mut step, &session)? };
+        let has_rival = self.consumers.iter().any(|other| other.source == source);
+        let is_exclusive = step["durable"] == true && step["shared"] == false;
+        if has_rival && (self.profile.prefetches || is_exclusive && self.percent(70)) {
+            return None;
+        }
+
+        self.push(step);
+        self.consumers.push(Consumer { name, session, from, source });
+        Some(())
+    }
+
+    /// Makes a `consume` step subscribe to its topic, and returns the source of the consumer.
+    fn add_subscription(&mut self, step: &mut Json, session: &Session) -> Option<String> {
+        let mut kind = *self.rng.choice(&self.profile.subscription_kinds)?;
+        let client_id = session.connection.client_id;
+        if kind.is_durable && client_id.is_none() && self.percent(90) {
+            kind.is_shared = true;
+        }
+
+        step["durable"] = kind.is_durable.into();
+        step["shared"] = kind.is_shared.into();
+        step["noLocal"] = (!kind.is_shared && self.percent(20)).into();
+        if !kind.is_durable && !kind.is_shared {
+            return Some(step["consumer"].to_string());
+        }
+
+        let name = *self.rng.choice(self.profile.subscription_names)?;
+        step["subscription"] = name.into();
+        Some(format!("{client_id:?} {name} {}", kind.is_durable))
+    }
+
+    fn close_consumer(&mut self) -> Option<()> {
+        let name = self.rng.choice(&self.consumers)?.name.clone();
+        self.push(json!({"do": "close-consumer", "consumer": name}));
+        self.consumers.retain(|consumer| consumer.name != name);
+        Some(())
+    }
+
+    fn unsubscribe(&mut self) -> Option<()> {
+        if !self.steps.iter().any(|step| step["durable"] == true) {
+            return None;
+        }
+
+        let session = self.any_session()?;
+        let name = *self.rng.choice(self.profile.subscription_names)?;
+        self.push(json!({"do": "unsubscribe", "session": session.name, "subscription": name}));
+        Some(())
+    }
+
+    fn send_batch(&mut self) -> Option<()> {
+        let mut batch = Vec::new();
+        for _ in 0..self.rng.usize(1..=3) {
+            let to = self.any_destination()?;
+            batch.push(self.new_send(&to));
+        }
+
+        self.batches.push(batch.clone());
+        self.send(batch)
+    }
+
+    /// Sends a batch again, as an application does that is unsure of the outcome.
+    fn repeat_batch(&mut self) -> Option<()> {
+        let has_id = |batch: &&Vec<Json>| batch.iter().any(|step| step["id"].is_string());
+        let candidates: Vec<&Vec<Json>> = self.batches.iter().filter(has_id).collect();
+        let batch = self.rng.choice(candidates)?.clone();
+        self.send(batch)
+    }
+
+    fn new_send(&mut self, to: &str) -> Json {
+        let color = self.rng.choice([Some("red"), Some("red"), Some("green"), Some("blue"), None]).flatten();
+        let mut step = json!({"do": "send", "to": to});
+
+        if !self.profile.selectors.is_empty() {
+            step["color"] = color.into();
+            step["size"] = self.rng.u8(..10).into();
+        }
+        if self.profile.has_priorities {
+            step["priority"] = self.rng.u8(..10).into();
+        }
+        if self.profile.has_non_persistent {
+            step["nonPersistent"] = self.percent(50).into();
+        }
+        if self.profile.has_duplicate_ids && self.percent(50) {
+            step["id"] = self.new_name("id").into();
+        }
+        step
+    }
+
+    fn send(&mut self, batch: Vec<Json>) -> Option<()> {
+        let session = self.any_session()?;
+        self.enlist(&session);
+
+        for mut step in batch {
+            step["session"] = session.name.clone().into();
+            step["body"] = self.new_name("message").into();
+            self.push(step);
+        }
+
+        if matches!(session.mode, Mode::Transacted | Mode::Xa) && self.percent(80) {
+            let succeeds = self.percent(85);
+            self.complete(&session, succeeds);
+        }
+        Some(())
+    }
+
+    fn receive(&mut self) -> Option<()> {
+        let consumer = self.any_busy_consumer()?;
+        let count = self.rng.choice([1, 1, 2, 3, 9])?;
+        self.receive_from(&consumer, count);
+
+        if self.percent(50) {
+            let succeeds = self.percent(50);
+            self.complete(&consumer.session, succeeds);
+        }
+        Some(())
+    }
+
+    /// Returns a consumer of a destination that the script has sent to.
+    fn any_busy_consumer(&mut self) -> Option<Consumer> {
+        let consumer = self.rng.choice(&self.consumers)?.clone();
+
+        // A subscription has only messages that were sent after its creation.
+        let creates_subscription = |step: &Json| step["do"] == "consume" && step["from"] == consumer.from;
+        let start = if is_queue(&consumer.from) { 0 } else { self.steps.iter().position(creates_subscription)? };
+
+        let has_messages = self.steps[start..].iter().any(|step| step["to"] == consumer.from);
+        has_messages.then_some(consumer)
+    }
+
+    fn receive_from(&mut self, consumer: &Consumer, count: u32) {
+        self.enlist(&consumer.session);
+        self.push(json!({"do": "receive", "consumer": consumer.name, "count": count}));
+    }
+
+    /// Returns the same messages until they reach the delivery limit, or nearly so.
+    fn fail_repeatedly(&mut self) -> Option<()> {
+        let consumer = self.any_busy_consumer()?;
+        if matches!(consumer.session.mode, Mode::Auto | Mode::DupsOk) {
+            return None;
+        }
+
+        let count = self.rng.u32(1..=2);
+        for _ in 0..self.rng.u32(DELIVERY_LIMIT - 1..=DELIVERY_LIMIT) {
+            self.receive_from(&consumer, count);
+            self.complete(&consumer.session, false);
+        }
+        self.may_have_dead_letters = true;
+        Some(())
+    }
+
+    fn retry_dead_letter(&mut self) -> Option<()> {
+        if !self.may_have_dead_letters {
+            return None;
+        }
+
+        let session = self.any_session()?;
+        let to = self.any_destination()?;
+        self.enlist(&session);
+        self.push(json!({"do": "retry-dead-letter", "session": session.name, "to": to}));
+
+        let succeeds = self.percent(85);
+        self.complete(&session, succeeds);
+        Some(())
+    }
+
+    fn browse(&mut self) -> Option<()> {
+        let session = self.any_session()?;
+        let from = self.any_destination().filter(|name| is_queue(name))?;
+        let selector = self.any_selector();
+
+        let is_own = |temporary: &Temporary| temporary.connection == session.connection.name;
+        if is_temporary(&from) && !self.temporaries.iter().any(is_own) {
+            return None;
+        }
+
+        self.push(json!({"do": "browse", "session": session.name, "from": from, "selector": selector}));
+        Some(())
+    }
+
+    fn complete_any(&mut self) -> Option<()> {
+        let session = self.any_session()?;
+        let succeeds = self.percent(60);
+        self.complete(&session, succeeds);
+        Some(())
+    }
+
+    /// Makes the work of a session final, or undoes it, in the way of the session's mode.
+    fn complete(&mut self, session: &Session, succeeds: bool) {
+        let name = &session.name;
+        match (session.mode, succeeds) {
+            (Mode::Auto | Mode::DupsOk, true) => {}
+            (Mode::Client | Mode::Individual, true) => {
+                let index = self.rng.u8(..4);
+                self.push(json!({"do": "acknowledge", "session": name, "index": index}));
+            }
+            (Mode::Transacted, true) => self.push(json!({"do": "commit", "session": name})),
+            (Mode::Transacted, false) => self.push(json!({"do": "rollback", "session": name})),
+            (Mode::Xa, _) => self.complete_branch(session, succeeds),
+            (_, false) => self.push(json!({"do": "recover", "session": name})),
+        }
+    }
+
+    fn active_branch(&self, session: &Session) -> Option<usize> {
+        self.branches.iter().position(|branch| branch.session == session.name && branch.state == BranchState::Active)
+    }
+
+    fn push_xa(&mut self, verb: &str, session: &Session, index: usize) {
+        self.push(json!({"do": verb, "session": session.name, "branch": self.branches[index].name}));
+    }
+
+    /// Usually starts a branch for an XA session that has none. Outside a branch, the session is not transacted.
+    fn enlist(&mut self, session: &Session) {
+        if session.mode != Mode::Xa || self.active_branch(session).is_some() || self.percent(5) {
+            return;
+        }
+
+        let name = self.new_name("branch");
+        self.branches.push(Branch { name, session: session.name.clone(), state: BranchState::Active });
+        self.push_xa("xa-start", session, self.branches.len() - 1);
+    }
+
+    /// Takes the session's branch towards its outcome. Some branches stop on the way, for `continue_branch`.
+    fn complete_branch(&mut self, session: &Session, commits: bool) {
+        let Some(index) = self.active_branch(session) else { return };
+
+        if self.percent(8) {
+            self.push_xa("xa-suspend", session, index);
+            self.branches[index].state = BranchState::Suspended;
+            return;
+        }
+
+        let fails = !commits && self.percent(30);
+        self.push_xa(if fails { "xa-fail" } else { "xa-end" }, session, index);
+        self.branches[index].state = BranchState::Ended;
+
+        if !fails && self.percent(50) {
+            self.push_xa("xa-prepare", session, index);
+            self.branches[index].state = BranchState::Prepared;
+        }
+        if fails || self.percent(75) {
+            self.decide_branch(session, index, commits);
+        }
+    }
+
+    fn decide_branch(&mut self, session: &Session, index: usize, commits: bool) {
+        self.push_xa(if commits { "xa-commit" } else { "xa-rollback" }, session, index);
+        self.branches.remove(index);
+    }
+
+    /// Resumes, joins, recovers or decides a branch that was left open, perhaps through another session.
+    fn continue_branch(&mut self) -> Option<()> {
+        let index = self.rng.choice(0..self.branches.len())?;
+        let session = self.any_session().filter(|session| session.mode == Mode::Xa)?;
+        let state = self.branches[index].state;
+
+        let may_start = self.active_branch(&session).is_none();
+        let resumes = state == BranchState::Suspended && self.branches[index].session == session.name;
+        let joins = state == BranchState::Ended && self.percent(30);
+        if may_start && (resumes || joins) {
+            self.push_xa("xa-start", &session, index);
+            self.branches[index].session = session.name;
+            self.branches[index].state = BranchState::Active;
+        } else if matches!(state, BranchState::Ended | BranchState::Prepared) {
+            if self.percent(50) {
+                self.push(json!({"do": "xa-recover", "session": session.name}));
+            }
+            let commits = self.percent(65);
+            self.decide_branch(&session, index, commits);
+        }
+        Some(())
+    }
+}
