@@ -62,7 +62,7 @@ pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork};
 pub use matching::{Borrowed, Claimant, Contents, Gate, Inspected, MatchingStats, Serving};
 pub use operator::MoveKind;
-pub use options::ConsumerOptions;
+pub use options::{ConsumerOptions, Passive};
 pub use paging::Window;
 pub use queue::Queue;
 pub use settle::Past;

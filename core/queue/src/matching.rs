@@ -28,7 +28,7 @@ use crate::consumers::{ConsumerId, Consumers};
 use crate::entries::Entries;
 use crate::exclusions::Exclusions;
 use crate::indexed::IndexedEntries;
-use crate::options::ConsumerOptions;
+use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
 use crate::slot::Slot;
 use alloc::boxed::Box;
@@ -271,6 +271,15 @@ impl IndexedEntries {
     pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
         if let Some(matcher) = &mut self.matching_mut().matcher {
             matcher.members.on_credit(id, further);
+        }
+    }
+
+    /// Makes a consumer passive for good, so that no other waits for it. Dispatch afterwards.
+    pub fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
+        let (matching, entries, _) = self.split_matching();
+        if let Some(matcher) = matching.matcher_mut() {
+            matcher.members.set_passive(id, passive);
+            matching.elect_exclusive(entries);
         }
     }
 

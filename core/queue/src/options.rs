@@ -16,3 +16,12 @@ pub struct ConsumerOptions {
     /// A browser also sees the entries that are moving to another broker.
     pub sees_moving: bool,
 }
+
+/// Why a consumer stays attached although no client has subscribed through it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passive {
+    /// It polls for one message, and may take that beside an exclusive consumer.
+    Polling,
+    /// It only holds unsettled messages.
+    Idle,
+}

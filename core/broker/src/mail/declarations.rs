@@ -168,13 +168,24 @@ wire_struct! {
         pub(crate) timeout_ms: Option<u64>,
         /// It was declared as a classic queue, whose redeliveries have no `x-delivery-count`. As `timeout_ms`.
         pub(crate) is_classic: bool,
+        /// The part of `depth` that consumers hold.
+        pub(crate) unacknowledged: u64,
     }
 }
 
 impl Census {
+    /// Decodes a node's response. That of an older release ends before `unacknowledged`, which then counts as zero.
+    pub(crate) fn from_response(payload: &[u8]) -> Option<Census> {
+        use packhorse_lane::wire::Wire;
+
+        let padded = [payload, &0_u64.encode()].concat();
+        Census::get(&mut &padded[..]).ok()
+    }
+
     pub(crate) fn add(&mut self, other: Census) {
         self.messages += other.messages;
         self.depth += other.depth;
+        self.unacknowledged += other.unacknowledged;
         self.consumers += other.consumers;
         self.has_sole_consumer |= other.has_sole_consumer;
         self.is_recent |= other.is_recent;
@@ -188,13 +199,29 @@ pub(crate) enum ConsumerRole {
     /// It admits no other.
     Sole,
     /// It does not count, and only serves `basic.get` or holds unacknowledged messages.
-    Passive,
+    Passive(packhorse_queue::Passive),
+}
+
+impl ConsumerRole {
+    pub(crate) fn is_passive(self) -> bool {
+        matches!(self, ConsumerRole::Passive(_))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use packhorse_lane::wire::Wire;
+
+    #[test]
+    fn the_census_of_an_older_node_counts_no_message_as_unacknowledged() {
+        let census = Census { depth: 3, unacknowledged: 2, ..Census::default() };
+        let response = census.encode();
+        let older_response = &response[..response.len() - size_of::<u64>()];
+
+        assert_eq!(Census::from_response(&response), Some(census));
+        assert_eq!(Census::from_response(older_response), Some(Census { unacknowledged: 0, ..census }));
+    }
 
     #[test]
     fn the_first_stored_formats_still_open() {

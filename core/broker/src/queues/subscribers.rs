@@ -76,7 +76,7 @@ impl Subscribers {
 
     fn active(&self, slot: usize) -> impl Iterator<Item = &Subscriber> {
         let all = self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| &self.by_id[id]);
-        all.filter(|it| !it.subscription.browses && it.role != Some(ConsumerRole::Passive))
+        all.filter(|it| !it.subscription.browses && !it.role.is_some_and(ConsumerRole::is_passive))
     }
 
     /// Ends the links of a deleted queue's consumers.
@@ -180,13 +180,16 @@ impl Consumers<'_> {
         if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
             let (slot, former) = (subscriber.slot, subscriber.role.replace(role));
             self.on_role_ended(slot, former);
+
+            if let ConsumerRole::Passive(passive) = role {
+                self.driver.slots[slot].set_passive(consumer, passive);
+                self.driver.slots.wake(slot);
+            }
         }
     }
 
     fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
-        if role.is_some_and(|role| role != ConsumerRole::Passive)
-            && self.driver.subscribers.active(slot).next().is_none()
-        {
+        if role.is_some_and(|role| !role.is_passive()) && self.driver.subscribers.active(slot).next().is_none() {
             self.cx.outbox.send(REGISTRY, AgentMail::Unused(self.driver.slots[slot].id()).into());
         }
     }
@@ -194,9 +197,11 @@ impl Consumers<'_> {
     pub(crate) fn census(&self, queue: QueueId) -> Option<Census> {
         let slot = self.driver.slots.find(queue)?;
         let (queue, active) = (&self.driver.slots[slot], || self.driver.subscribers.active(slot));
+        let stats = queue.stats();
         Some(Census {
             messages: queue.ready(),
-            depth: queue.stats().depth,
+            depth: stats.depth,
+            unacknowledged: stats.acquired,
             consumers: active().count() as u64,
             has_sole_consumer: active().any(|it| it.role == Some(ConsumerRole::Sole)),
             ..Census::default()

@@ -7,7 +7,7 @@ use super::gate::Serving;
 use super::searches::SearchId;
 use super::sets::SmallSet;
 use crate::consumers::ConsumerId;
-use crate::options::ConsumerOptions;
+use crate::options::{ConsumerOptions, Passive};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use packhorse_model::{SortedMap, SortedSet};
@@ -42,8 +42,10 @@ pub(super) struct Members {
     /// By their index among the queue's consumers, which the methods of a turn take.
     all: Vec<Option<Member>>,
     indexes: SortedMap<ConsumerId, u32>,
-    /// The order in which they become the exclusive consumer.
+    /// The order in which they become the exclusive consumer. Passive ones are left out.
     by_seniority: SortedSet<(Reverse<bool>, Reverse<i32>, ConsumerId)>,
+    /// Those that are [`Passive::Polling`].
+    polling: SortedSet<ConsumerId>,
     /// Those that may have credit.
     by_search: Vec<SmallSet<Rank>>,
     awake: SortedSet<Rank>,
@@ -81,7 +83,7 @@ impl Members {
 
     pub(super) fn is_standby(&self, id: ConsumerId) -> bool {
         match self.serving {
-            Serving::All => self.exclusive.is_some_and(|exclusive| exclusive != id),
+            Serving::All => self.exclusive.is_some_and(|exclusive| exclusive != id) && !self.polling.contains(&id),
             Serving::Exclusive => self.exclusive != Some(id),
             Serving::Paused | Serving::Standby => true,
         }
@@ -124,13 +126,39 @@ impl Members {
         self.with_selector -= u64::from(member.options.selector.is_some());
         self.with_priority -= u64::from(member.options.priority != 0);
         self.by_seniority.remove(&member.seniority());
+        self.polling.remove(&id);
         Some(member.search)
     }
 
-    /// Chooses the exclusive consumer, which keeps that role until it leaves. Returns it if it is new.
+    pub(super) fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
+        let Some(seniority) = self.get(id).map(Member::seniority) else { return };
+        self.by_seniority.remove(&seniority);
+
+        match passive {
+            Passive::Polling => self.polling.insert(id),
+            Passive::Idle => self.polling.remove(&id),
+        };
+    }
+
+    fn candidate(&self, is_exclusive_queue: bool) -> Option<ConsumerId> {
+        let is_eligible = |member: &Member| {
+            (is_exclusive_queue || member.options.exclusive) && self.by_seniority.contains(&member.seniority())
+        };
+
+        let senior = self.by_seniority.first().map(|(.., id)| *id);
+        for id in [self.exclusive, senior].into_iter().flatten() {
+            if self.get(id).is_some_and(is_eligible) {
+                return Some(id);
+            }
+        }
+
+        // In a cluster, an exclusive queue sends its messages only to a node that has an exclusive consumer.
+        if is_exclusive_queue { self.polling.first().copied() } else { None }
+    }
+
+    /// Chooses the exclusive consumer, which keeps that role until it leaves or becomes passive. Returns it if it is new.
     pub(super) fn elect(&mut self, is_exclusive_queue: bool) -> Option<ConsumerId> {
-        let mut candidates = self.exclusive.into_iter().chain(self.by_seniority.first().map(|(.., id)| *id));
-        let elected = candidates.find(|id| self.get(*id).is_some_and(|m| is_exclusive_queue || m.options.exclusive));
+        let elected = self.candidate(is_exclusive_queue);
         if core::mem::replace(&mut self.exclusive, elected) == elected {
             return None;
         }

@@ -15,7 +15,10 @@ use crate::mail::{Answer, CloseReason, ConsumerRole, Declaration, LinkRef, Queue
 use crate::session::{Link, LinkEnd};
 use packhorse_amqp091::Method;
 use packhorse_model::{Outcome, QueueName, SortedMap, split_host};
-use packhorse_queue::ConsumerOptions;
+use packhorse_queue::{ConsumerOptions, Passive};
+
+const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
+const IDLE: ConsumerRole = ConsumerRole::Passive(Passive::Idle);
 
 /// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the next period begins.
 struct Timeout {
@@ -102,6 +105,9 @@ impl Consumers {
 
     fn activate(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, mode: Mode, no_ack: bool) {
         let Subscriber { pump, terms, .. } = self.all.get_mut(&number).expect("the subscriber is open");
+        if let Mode::Fetching(_) = mode {
+            pump.control_consumer(broker, Control::SetRole(POLLING));
+        }
         (terms.mode, terms.no_ack) = (mode, no_ack);
         pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
         self.run(broker, shared, number, None);
@@ -195,7 +201,7 @@ impl Consumers {
         let number = match self.fetchers.get(&queue) {
             Some(number) if let Mode::Idle = self.all[number].terms.mode => *number,
             Some(_) => return refuse(COMMAND_INVALID, "the previous basic.get has not been answered"),
-            None => self.open(broker, shared, queue.clone(), ConsumerOptions::default(), ConsumerRole::Passive)?,
+            None => self.open(broker, shared, queue.clone(), ConsumerOptions::default(), IDLE)?,
         };
         self.fetchers.insert(queue, number);
         self.activate(broker, shared, number, Mode::Fetching(shown(ready.messages.saturating_sub(1))), no_ack);
@@ -206,7 +212,7 @@ impl Consumers {
         if let Some(number) = self.by_tag.remove(tag)
             && let Some(subscriber) = self.all.get_mut(&number)
         {
-            subscriber.pump.control_consumer(broker, Control::SetRole(ConsumerRole::Passive));
+            subscriber.pump.control_consumer(broker, Control::SetRole(IDLE));
             (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
             self.run(broker, shared, number, None);
         }
@@ -216,7 +222,12 @@ impl Consumers {
     fn run(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, number: u32, answer: Option<Answer>) {
         // The queue takes back the deliveries of a closed link.
         let Some(subscriber) = self.all.get_mut(&number) else { return };
+        let was_fetching = matches!(subscriber.terms.mode, Mode::Fetching(_));
         subscriber.run(broker, shared, &mut self.ledger, answer);
+        if was_fetching && let Mode::Idle = subscriber.terms.mode {
+            subscriber.pump.control_consumer(broker, Control::SetRole(IDLE));
+        }
+
         if let Mode::Idle = subscriber.terms.mode
             && shared.streaming != Some(subscriber.terms.link)
         {

@@ -174,7 +174,7 @@ impl Task {
     }
 
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
-        let Census { depth, consumers, is_recent, .. } = self.census;
+        let Census { depth, unacknowledged, consumers, is_recent, .. } = self.census;
         let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue {} {why}", located(self.name.as_str()))));
         Ok(match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
@@ -187,8 +187,10 @@ impl Task {
             QueueAction::Delete { if_unused: false, if_empty: false } => Step::Call(Call::Delete { force: true }),
             _ if self.is_partial => return refuse("may be in use on a node that is unreachable"),
             QueueAction::Delete { if_unused: true, .. } if consumers > 0 => return refuse("in use"),
-            QueueAction::Delete { if_empty: true, .. } if depth > 0 => return refuse("not empty"),
-            QueueAction::Delete { if_empty, .. } => Step::Call(Call::Delete { force: !if_empty || consumers > 0 }),
+            QueueAction::Delete { if_empty: true, .. } if depth > unacknowledged => return refuse("not empty"),
+            QueueAction::Delete { if_empty, .. } => {
+                Step::Call(Call::Delete { force: !if_empty || consumers > 0 || unacknowledged > 0 })
+            }
             QueueAction::Collect if consumers == 0 => Step::Call(Call::Delete { force: true }),
             QueueAction::Expire if leases.review(broker, &self.name, consumers > 0) && !is_recent => {
                 Step::Call(Call::Delete { force: true })
@@ -403,7 +405,7 @@ impl Declarations {
             },
             ServiceEvent::Response { token, result, .. } if let Some(task) = self.tasks.get_mut(&token) => {
                 task.is_refused |= result.as_ref().is_ok_and(|payload| payload.is_empty());
-                let part = result.ok().and_then(|payload| Census::get(&mut &*payload).ok());
+                let part = result.ok().and_then(|payload| Census::from_response(&payload));
                 task.is_partial |= part.is_none();
                 task.census.add(part.unwrap_or_default());
                 task.unanswered -= 1;

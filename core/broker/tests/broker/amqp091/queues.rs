@@ -1,5 +1,7 @@
 //! Queue arguments, dead-letter exchanges, and the ends of queues.
 
+mod single_active;
+
 use super::client::Rabbit;
 use crate::world::each;
 use packhorse_amqp091::{Table, Value};
@@ -173,5 +175,31 @@ fn a_consumer_that_does_not_acknowledge_in_time_loses_its_channel() {
         world.pass(6_100);
         c.expect(world, "", "406");
         c.drain(world, "q", "*y");
+    });
+}
+
+#[test]
+fn a_queue_with_only_unacknowledged_messages_counts_as_empty() {
+    for receive in ["qos 1; consume q", "get q"] {
+        each(|world| {
+            let mut worker = Rabbit::connect(world);
+            let mut admin = Rabbit::connect(world);
+            worker.expect(world, &format!("queue q; send - q a b; {receive}"), "a");
+            admin.expect(world, "delete q +if-empty", "406");
+
+            admin.expect(world, "purge q; delete q +if-empty", "");
+            assert!(!world.exists("q"));
+        });
+    }
+}
+
+#[test]
+fn a_transaction_returns_messages_without_a_queue_only_when_it_commits() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "transacted; send - absent a +mandatory", "");
+        c.expect(world, "rollback; send - absent b c +mandatory", "");
+        c.expect(world, "commit", "returned:b returned:c");
+        c.expect(world, "commit", "");
     });
 }
