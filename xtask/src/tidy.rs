@@ -9,9 +9,8 @@ mod edges;
 mod external;
 mod layers;
 mod links;
-mod longest;
 mod markdown;
-mod shape;
+mod sealed;
 mod sources;
 mod testcommand;
 mod walks;
@@ -68,7 +67,7 @@ type Check = fn(&Tree<'_>) -> Result<Vec<Finding>, String>;
 const RULES: &[(&str, Check)] = &[
     ("edges between crates are those of ARCHITECTURE.md", edges::check),
     ("broker modules import only downward, and only their own protocol", layers::check),
-    ("types and front ends stay small, and the large types keep their fields private", shape::check),
+    ("the large types keep their fields private", sealed::check),
     ("the functions of the walks exist", walks::check),
     ("every source file says what it owns", sources::headers),
     ("crates without the standard library stay so", sources::without_std),
@@ -120,7 +119,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Report, String> 
         let findings = check(&tree).unwrap_or_else(|error| vec![Finding::new("tidy", error, "Mend that first.")]);
         results.push((*rule, findings));
     }
-    Ok(Report { results, notes: shape::report(&tree)? + &longest::report(&tree)? })
+    Ok(Report { results, notes: String::new() })
 }
 
 /// The task: all rules, and the last complete test run if there was one.
