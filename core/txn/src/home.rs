@@ -208,6 +208,7 @@ impl<P> Home<P> {
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
             Input::Work(work) => self.work(work, out),
             Input::Failed { txn, cause } => self.record_failure(txn, cause),
+            Input::WorkDropped { xid } => self.record_dropped_work(xid, turn),
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
             Input::Admitted { txn, granted } => self.admitted(txn, granted, turn, out),
             Input::Durable { up_to } => {
@@ -338,6 +339,14 @@ impl<P> Home<P> {
     fn record_failure(&mut self, id: TxnId, cause: Cause) {
         if let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
             txn.cause.get_or_insert(cause);
+        }
+    }
+
+    fn record_dropped_work(&mut self, xid: Xid, turn: &Turn) {
+        if let Some(&id) = self.names.get(&xid) {
+            self.record_failure(id, Cause::Lost);
+        } else if self.memory.get(&xid, turn.broker_ms).is_none() && !self.memory.is_durable(&xid) {
+            self.memory.put(xid, crate::Completed::RolledBack(Cause::Lost), turn.broker_ms, false);
         }
     }
 

@@ -279,6 +279,12 @@ pub enum Input<P> {
         /// The cause to report for the rollback.
         cause: Cause,
     },
+    /// Work for a branch was dropped before it got here, so the branch can no longer commit. One that does not exist
+    /// is remembered as rolled back, because a later start would begin it without that work.
+    WorkDropped {
+        /// The branch.
+        xid: Xid,
+    },
     /// A queue's reply to [`Effect::Gather`].
     Gathered {
         /// The transaction.

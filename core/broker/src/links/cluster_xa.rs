@@ -2,6 +2,7 @@
 //!
 //! A branch lives on the node that began it. The registry searches the other nodes for any branch that it lacks.
 
+mod dropped_work;
 mod search;
 mod serve;
 mod sightings;
@@ -53,6 +54,8 @@ pub(super) struct Searches {
     /// The requests in `searches` and `lines`, each with whether it was canceled.
     requests: SortedMap<ReplyTo, bool>,
     scans: SortedSet<ReplyTo>,
+    /// The branches whose owners have yet to learn of dropped work, each with the number of searches that report it.
+    doomed: SortedMap<Xid, usize>,
     /// Other nodes that wait for this node's home.
     callers: SortedMap<ReplyTo, Caller>,
     sightings: Sightings,
@@ -106,6 +109,7 @@ impl<'a> ClusterXa<'a> {
     fn submit(&mut self, request: XaRequest) {
         let ClusterXa { branches, state } = self;
         let (phase, page, known) = match &request.query {
+            XaQuery::WorkDropped(xid) => return self.report_dropped_work(xid.clone(), request),
             XaQuery::Branch { xid, .. }
                 if branches.standing(xid) >= Standing::Open && !state.lines.contains_key(xid) =>
             {
@@ -123,7 +127,8 @@ impl<'a> ClusterXa<'a> {
             }
             XaQuery::Status(token) => (Phase::Run(token.broker), Page::default(), None),
         };
-        let mut search = Search::new(request, page);
+        let is_doomed = matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
+        let mut search = Search::new(request, page, is_doomed);
         if let Some((standing, begun_at)) = known {
             search.note(branches.cx.storage.broker_id(), standing, begun_at);
         }
@@ -153,8 +158,7 @@ impl<'a> ClusterXa<'a> {
     }
 
     fn advance(&mut self, token: u64) {
-        let (cx, Searches { searches, sightings, unresponsive, lines, .. }) =
-            (&mut *self.branches.cx, &mut *self.state);
+        let (cx, Searches { searches, sightings, unresponsive, .. }) = (&mut *self.branches.cx, &mut *self.state);
         let step = searches.get(&token).map_or(Step::Wait, |search| search.next_step(cx, sightings, unresponsive));
         if let Step::Wait = step {
             return;
@@ -164,6 +168,10 @@ impl<'a> ClusterXa<'a> {
         if let Step::Enter(phase) = step {
             return self.enter(search, phase);
         }
+        if let XaQuery::WorkDropped(xid) = &search.request.query {
+            self.state.end_report(xid);
+        }
+        let lines = &mut self.state.lines;
         let line = if let XaQuery::Branch { xid, .. } = &search.request.query { lines.remove(xid) } else { None };
         self.finish(search.request, step);
         line.into_iter().flat_map(|line| line.waiting).for_each(|request| self.submit(request));
@@ -242,6 +250,7 @@ impl Branches<'_> {
         let input = match query {
             XaQuery::Branch { xid, verb, start } => Input::Xa { to, xid, verb, start },
             XaQuery::Recover { after, max } => Input::Recover { to, scan: Scan::After(after), max },
+            XaQuery::WorkDropped(xid) => return self.on_work_dropped(to, &user, xid),
             XaQuery::Status(token) => {
                 return self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
             }

@@ -53,6 +53,8 @@ pub(crate) enum TxnRequest {
         max: u32,
     },
     Status(Token),
+    /// As [`TxnWork::report_dropped_work`], with a response when the branch can no longer commit.
+    WorkDropped(Xid),
 }
 
 impl TxnRequest {
@@ -121,8 +123,7 @@ impl TxnWork {
     ///
     /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no acquirers left.
     pub(crate) fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
-        self.last_question = self.last_question.wrapping_add(1);
-        let to = ReplyTo { control: asker.link.control(), question: self.last_question };
+        let to = self.next_reply_address(asker.link);
         let kind = match &request {
             TxnRequest::Declare { .. } => QuestionKind::Begin(None),
             TxnRequest::Start { xid, verb: Verb::Join | Verb::Resume, .. } => QuestionKind::Rejoin(xid.clone()),
@@ -166,6 +167,7 @@ impl TxnWork {
                 }
                 Input::Xa { to, xid, verb, start: None }
             }
+            TxnRequest::WorkDropped(xid) => return self.search_nodes(broker, to, XaQuery::WorkDropped(xid)),
             TxnRequest::Recover { after, max } if spans_nodes(broker.cx) => {
                 return self.search_nodes(broker, to, XaQuery::Recover { after, max: max.max(1) });
             }
@@ -191,6 +193,17 @@ impl TxnWork {
             return broker.branches().submit_restricted(asker.link.connection, self.user.clone(), input);
         }
         broker.transactions.submit(broker.cx, broker.queues, input);
+    }
+
+    /// Keeps a branch from committing on any node, because this connection drops work that was meant for it.
+    pub(crate) fn report_dropped_work(&mut self, broker: &mut Broker<'_>, link: LinkRef, xid: Xid) {
+        let to = self.next_reply_address(link);
+        self.search_nodes(broker, to, XaQuery::WorkDropped(xid));
+    }
+
+    fn next_reply_address(&mut self, link: LinkRef) -> ReplyTo {
+        self.last_question = self.last_question.wrapping_add(1);
+        ReplyTo { control: link.control(), question: self.last_question }
     }
 
     fn search_nodes(&self, broker: &mut Broker<'_>, to: ReplyTo, query: XaQuery) {

@@ -18,9 +18,18 @@ pub(crate) enum XaMode {
 
 #[derive(Debug)]
 pub(crate) enum XaQuery {
-    Branch { xid: Xid, verb: Verb, start: Option<Start> },
-    Recover { after: Option<Xid>, max: u32 },
+    Branch {
+        xid: Xid,
+        verb: Verb,
+        start: Option<Start>,
+    },
+    Recover {
+        after: Option<Xid>,
+        max: u32,
+    },
     Status(Token),
+    /// Fails the branch on whichever node has it. The answer comes when that is done.
+    WorkDropped(Xid),
 }
 
 #[derive(Debug)]

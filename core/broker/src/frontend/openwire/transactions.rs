@@ -84,6 +84,13 @@ enum Question {
         expects: Expects,
         has_acks: bool,
     },
+    /// The end of work that was dropped because its begin got `failure`.
+    EndDropped {
+        xid: Xid,
+        expects: Expects,
+        has_acks: bool,
+        failure: Box<TxnResponse>,
+    },
     Decide(Xid, Verb, Expects),
     Recover(Expects),
     /// Completes this tag.
@@ -135,6 +142,11 @@ fn into_result(response: TxnResponse) -> Result<(), Error> {
     if let TxnResponse::Failed(error) = response { Err(error) } else { Ok(()) }
 }
 
+/// Returns whether a branch may still be able to commit after a begin has got this failure.
+fn leaves_branch_open(failure: &TxnResponse) -> bool {
+    matches!(failure, TxnResponse::Xa(Reply::Refused(_) | Reply::Code(Code::Protocol | Code::ResourceFailure)))
+}
+
 impl Connection {
     pub(super) fn on_transaction_info(
         &mut self,
@@ -175,7 +187,13 @@ impl Connection {
         }
         // The home limits the transactions that have begun, and this also those that have failed to.
         let limit = broker.env().config.transactions.max_open_per_connection.saturating_mul(2);
-        check_count(self.transactions.open.len(), limit, "open or refused transactions")?;
+        if let Err(error) = check_count(self.transactions.open.len(), limit, "open or refused transactions") {
+            if self.replies.current == Expects::Nothing {
+                self.report_dropped_work(broker, &name);
+            }
+            return Err(error);
+        }
+
         let client = self.session.peer.client_id.clone();
         let (control, request) = match &name {
             Name::Local(_) => (self.session.peer.origin, TxnRequest::Declare { client }),
@@ -187,6 +205,13 @@ impl Connection {
         let question = Question::Begin(name, self.replies.take_over());
         self.ask(broker, control, question, request);
         Ok(())
+    }
+
+    /// The client does not wait for the answer to a begin, and sends its work even if that has failed.
+    fn report_dropped_work(&mut self, broker: &mut Broker<'_>, name: &Name) {
+        if let Name::Branch(xid) = name {
+            self.session.txns.report_dropped_work(broker, self.session.peer.origin, xid.clone());
+        }
     }
 
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
@@ -220,14 +245,28 @@ impl Connection {
         let (control, has_acks) = match self.transactions.open.remove(&name) {
             Some(Association { state: State::Replayed, .. }) => return,
             Some(Association { state: State::Failed(failure), has_acks, .. }) => {
-                let expects = self.replies.take_over();
-                return self.on_ended(broker, &xid, expects, has_acks, *failure);
+                return self.end_dropped_work(broker, xid, has_acks, failure);
             }
             Some(Association { control, has_acks, .. }) => (control, has_acks),
             None => (self.session.peer.origin, false),
         };
         let question = Question::End { xid: xid.clone(), expects: self.replies.take_over(), has_acks };
         self.ask(broker, control, question, TxnRequest::Branch { xid, verb: Verb::End });
+    }
+
+    /// A transaction manager may ignore the failure and commit on another connection, so the branch must fail first.
+    fn end_dropped_work(&mut self, broker: &mut Broker<'_>, xid: Xid, has_acks: bool, failure: Box<TxnResponse>) {
+        let expects = self.replies.take_over();
+
+        // A client that has failed over must not wait for the node that it has lost.
+        let is_owner_lost =
+            self.client.has_reconnected && matches!(*failure, TxnResponse::Xa(Reply::Code(Code::ResourceFailure)));
+        if is_owner_lost || !leaves_branch_open(&failure) {
+            return self.on_ended(broker, &xid, expects, has_acks, *failure);
+        }
+
+        let question = Question::EndDropped { xid: xid.clone(), expects, has_acks, failure };
+        self.ask(broker, self.session.peer.origin, question, TxnRequest::WorkDropped(xid));
     }
 
     fn on_ended(
@@ -281,11 +320,17 @@ impl Connection {
                     failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
                     failure => return self.answer(broker, expects, format_args!("begin"), failure),
                 };
+                if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
+                    self.report_dropped_work(broker, &name);
+                }
                 self.transactions.open.insert(name, Association { state, control: link, sessions: 1, has_acks: false });
                 self.replies.reply(broker, &mut self.output, expects, Ok(()));
             }
             (Question::End { xid, expects, has_acks }, response) => {
                 self.on_ended(broker, &xid, expects, has_acks, response)
+            }
+            (Question::EndDropped { xid, expects, has_acks, failure }, _) => {
+                self.on_ended(broker, &xid, expects, has_acks, *failure)
             }
             (
                 Question::Decide(_, Verb::Prepare, Expects::Response(correlation_id)),

@@ -18,6 +18,8 @@ const WAIT_MS: u64 = 3_000;
 const START_TIMEOUT_MS: u64 = 1_000;
 /// The time limit for a request that waits for the other node's store.
 const RUN_TIMEOUT_MS: u64 = 10_000;
+/// How long a report of dropped work waits for the branch's owner, if branches have no timeout by default.
+const REPORT_WAIT_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -51,18 +53,24 @@ pub(super) struct Search {
     /// The last xid from each node whose page takes several calls.
     cursors: SortedMap<BrokerId, Xid>,
     answer: Option<String>,
+    /// Work of the branch was dropped, so the survey makes its owner fail it.
+    is_doomed: bool,
 }
 
 impl Search {
     /// `page` is this node's share of a recovery scan.
-    pub(super) fn new(request: XaRequest, page: Page) -> Search {
+    pub(super) fn new(request: XaRequest, page: Page, is_doomed: bool) -> Search {
         let (awaited, answered, found, begun_at, cursors, answer) = Default::default();
         let phase = Phase::Survey;
-        Search { request, phase, deadline_ms: 0, awaited, answered, found, begun_at, page, cursors, answer }
+        Search { request, phase, deadline_ms: 0, awaited, answered, found, begun_at, page, cursors, answer, is_doomed }
     }
 
     pub(super) fn begins(&self) -> bool {
         matches!(self.request.query, XaQuery::Branch { verb: Verb::Start, .. })
+    }
+
+    fn reports_dropped_work(&self) -> bool {
+        matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
     pub(super) fn note(&mut self, node: BrokerId, standing: Standing, begun_at: Vec<BrokerId>) {
@@ -71,7 +79,14 @@ impl Search {
     }
 
     pub(super) fn enter(&mut self, cx: &Context, phase: Phase) {
-        (self.phase, self.deadline_ms) = (phase, cx.now.mono_ms() + WAIT_MS);
+        // An owner that stays unreachable rolls the branch back when it times out.
+        let wait_ms = match cx.config.transactions.branch_timeout_ms {
+            _ if !self.reports_dropped_work() => WAIT_MS,
+            0 => REPORT_WAIT_MS,
+            timeout_ms => timeout_ms,
+        };
+        self.phase = phase;
+        self.deadline_ms = cx.now.mono_ms().saturating_add(wait_ms);
         (self.awaited, self.answered) = Default::default();
     }
 
@@ -89,7 +104,7 @@ impl Search {
         let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
         for node in Vec::from_iter(self.missing(cx).filter(|node| left_ms > 0 && !self.awaited.contains(node))) {
             let timeout_ms = match self.phase {
-                Phase::Survey if self.begins() => START_TIMEOUT_MS,
+                Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
                 Phase::Survey => left_ms,
                 _ => RUN_TIMEOUT_MS,
             };
@@ -105,7 +120,15 @@ impl Search {
             is_admin: cx.access.role(user) == Some(Role::Admin),
             replays: *mode == XaMode::Replaying,
         };
+        // An owner fails an open branch when a replay wants to begin it elsewhere.
+        let fail = |client, xid: &Xid| Request::Locate {
+            client: Client { replays: true, ..client },
+            xid: WireXid(xid.clone()),
+            begins: true,
+        };
         match query {
+            XaQuery::WorkDropped(xid) => fail(client, xid),
+            XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => fail(client, xid),
             XaQuery::Status(token) => Request::Status { session: token.session.0, counter: token.counter },
             XaQuery::Recover { after, max } => {
                 let after = self.cursors.get(&node).or(after.as_ref()).cloned().map(WireXid);
@@ -125,9 +148,16 @@ impl Search {
     pub(super) fn on_response(&mut self, cx: &Context, from: BrokerId, response: Response) {
         self.awaited.remove(&from);
         match (response, self.phase, &self.request.query) {
-            (Response::Located { standing, begun_at }, Phase::Survey, XaQuery::Branch { .. }) => {
-                self.note(from, standing, begun_at)
+            // The node is asked again, until it has begun the branch.
+            (Response::Located { standing: Standing::Beginning, .. }, _, XaQuery::WorkDropped(_)) => {
+                self.begun_at.insert(from);
+                return;
             }
+            (
+                Response::Located { standing, begun_at },
+                Phase::Survey,
+                XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
+            ) => self.note(from, standing, begun_at),
             (Response::Page { xids, more }, _, &XaQuery::Recover { max, .. }) => {
                 let last = xids.last().filter(|_| more).map(|xid| xid.0.clone());
                 merge_page(&mut self.page, xids.into_iter().map(|xid| xid.0).collect(), max);
@@ -170,6 +200,7 @@ impl Search {
             (Phase::Survey, XaQuery::Branch { verb, .. }, Some((outcome, _)))
                 if !awaits_responsive && confirms(outcome, *verb, self.request.mode));
         match (self.phase, &self.request.query, best) {
+            (_, XaQuery::WorkDropped(_), _) => self.next_report_step(cx, awaits_responsive),
             (_, XaQuery::Branch { xid, .. }, Some((Standing::Foreign, _))) => {
                 Step::Answer(TxnAnswer::Denied { to, error: not_owner(&self.request.user, xid) })
             }
@@ -201,6 +232,25 @@ impl Search {
             }
             _ if is_complete => Step::RunHere,
             _ => self.code(Code::ResourceFailure),
+        }
+    }
+
+    /// A report of dropped work ends when the owner has it, or when no node can be the owner.
+    fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
+        let is_owner_found = self.found.iter().any(|(standing, _)| *standing >= Standing::Open);
+        if is_owner_found {
+            return self.code(Code::Ok);
+        }
+
+        let is_owner_missing = self.missing(cx).any(|node| self.begun_at.contains(&node));
+        if is_owner_missing && cx.now.mono_ms() >= self.deadline_ms {
+            self.code(Code::ResourceFailure)
+        } else if is_owner_missing || awaits_responsive {
+            Step::Wait
+        } else if self.found.is_empty() {
+            Step::RunHere
+        } else {
+            self.code(Code::Ok)
         }
     }
 

@@ -115,3 +115,119 @@ fn one_scan_lists_more_branches_than_a_call_carries() {
         },
     );
 }
+
+/// Sends a message in a branch without waiting for the begin, as activemq-client does. Returns the end's command id.
+fn send_in_branch(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, number: i64) -> i32 {
+    jms.tell(&mut mesh[node], txn(Begin, branch(name)));
+    jms.tell(&mut mesh[node], Message { transaction_id: branch(name), ..message("out", number) });
+    jms.request(&mut mesh[node], txn(End, branch(name)))
+}
+
+/// As [`send_in_branch`], and returns the result of the end, which Atomikos only logs.
+fn work(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, number: i64) -> String {
+    let end = send_in_branch(mesh, node, jms, name, number);
+    mesh.pass(10_000);
+    jms.result(&mut mesh[node], end).into()
+}
+
+#[test]
+fn work_that_another_node_drops_rolls_the_whole_branch_back() {
+    clusters(2, |mesh| {
+        let mut pool = [connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d")];
+        for (name, node, decision) in
+            [("w", 0, CommitOnePhase), ("x", 1, CommitOnePhase), ("y", 0, Prepare), ("z", 1, Prepare)]
+        {
+            assert_eq!(work(mesh, 0, &mut pool[0], name, 1), OK);
+            assert_eq!(work(mesh, 1, &mut pool[1], name, 2), "xa -6");
+            assert_eq!(call(mesh, node, &mut pool[node], txn(decision, branch(name))), "xa 101", "{name}");
+        }
+        assert_eq!(mesh.depths("out"), [0, 0]);
+    });
+}
+
+#[test]
+fn dropped_work_rolls_a_branch_back_even_if_its_connection_is_lost_before_the_end() {
+    clusters(2, |mesh| {
+        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        run(mesh, 0, &mut first, "x", &[]);
+
+        second.tell(&mut mesh[1], txn(Begin, branch("x")));
+        second.tell(&mut mesh[1], Message { transaction_id: branch("x"), ..message("out", 2) });
+        mesh.run();
+        second.cut(&mut mesh[1]);
+
+        call(mesh, 0, &mut first, txn(End, branch("x")));
+        assert_eq!(call(mesh, 0, &mut first, txn(CommitOnePhase, branch("x"))), "xa 101");
+        assert_eq!(mesh.depths("out"), [0, 0]);
+    });
+}
+
+#[test]
+fn the_end_of_dropped_work_waits_until_the_cut_off_owner_knows() {
+    clusters(2, |mesh| {
+        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
+        isolate(mesh, 0);
+
+        let end = send_in_branch(mesh, 1, &mut second, "x", 2);
+        mesh.pass(12_000);
+        assert_eq!(second.result(&mut mesh[1], end), PENDING);
+
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        assert_eq!(second.result(&mut mesh[1], end), "xa -7");
+        assert_eq!(call(mesh, 0, &mut first, txn(CommitOnePhase, branch("x"))), "xa 101");
+        assert_eq!(mesh.depths("out"), [0, 0]);
+    });
+}
+
+#[test]
+fn a_client_that_has_failed_over_cannot_commit_the_rest_of_a_branch_after_a_partition() {
+    clusters(2, |mesh| {
+        let (mut first, mut second) = (connect_at(mesh, 0, "c"), log_in(mesh, 1, "d", true));
+        assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
+        isolate(mesh, 0);
+        assert_eq!(work(mesh, 1, &mut second, "x", 2), "xa -7");
+
+        mesh.isolated.clear();
+        let mut result = call(mesh, 1, &mut second, txn(CommitOnePhase, branch("x")));
+        if result == "xa -7" {
+            result = call(mesh, 1, &mut second, txn(CommitOnePhase, branch("x")));
+        }
+        assert_eq!((&*result, mesh.depths("out")), ("xa 101", vec![0, 0]));
+    });
+}
+
+#[test]
+fn work_that_a_limit_drops_rolls_the_whole_branch_back() {
+    // With two open transactions, the front end's own limit refuses the begin.
+    for (is_clustered, open, is_first) in [(false, 1, false), (false, 1, true), (false, 2, false), (true, 1, true)] {
+        crate::world::mesh(
+            open,
+            2,
+            |_, config| config.transactions.max_open_per_connection = 1,
+            |mesh| {
+                let node = usize::from(is_clustered);
+                if is_clustered {
+                    (0..2).for_each(|node| mesh.join(node, "main", "secret"));
+                    mesh.pass(5_000);
+                }
+                let (mut free, mut busy) = (connect_at(mesh, 0, "c"), connect_at(mesh, node, "d"));
+                for number in 0..open {
+                    busy.tell(&mut mesh[node], txn(Begin, branch(&number.to_string())));
+                }
+
+                if !is_first {
+                    work(mesh, 0, &mut free, "x", 1);
+                }
+                assert_ne!(work(mesh, node, &mut busy, "x", 2), OK);
+                if is_first {
+                    work(mesh, 0, &mut free, "x", 1);
+                }
+
+                assert_eq!(call(mesh, 0, &mut free, txn(CommitOnePhase, branch("x"))), "xa 101");
+                assert_eq!(mesh.depths("out"), [0, 0]);
+            },
+        );
+    }
+}
