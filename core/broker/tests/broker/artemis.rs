@@ -3,5 +3,15 @@
 pub(crate) mod client;
 mod message;
 
+mod acknowledgements;
+mod branches;
+mod connections;
+mod consuming;
 mod duplicate_ids;
+mod messages;
+mod permissions;
 mod producing;
+mod queues;
+mod refusals;
+mod temporary;
+mod transactions;

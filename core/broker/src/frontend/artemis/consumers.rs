@@ -129,10 +129,20 @@ impl Consumers {
         Ok(())
     }
 
-    /// The application has failed on a message that the client has not acknowledged. The packet does not say whose it is.
-    pub(super) fn mark_next_seen(&mut self) {
-        let is_guess = self.all.values().filter(|it| it.has_unacknowledged()).count() > 1;
-        self.all.values_mut().for_each(|subscriber| subscriber.mark_next_seen(is_guess));
+    /// Handles the failure of a listener on a message that the client has not acknowledged.
+    ///
+    /// The packet does not say which message that is. A session runs its listeners one at a time in the order of arrival,
+    /// so the oldest delivery uses an attempt. Listeners that were set late can run in another order, and so the next
+    /// message of each other consumer is flagged as redelivered.
+    pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let Some(oldest) = self.all.values().filter_map(Subscriber::oldest_unacknowledged).min() else { return };
+        for subscriber in self.all.values_mut() {
+            if subscriber.oldest_unacknowledged() == Some(oldest) {
+                subscriber.acknowledge(oldest, false);
+            } else {
+                subscriber.flag_next(broker, shared);
+            }
+        }
     }
 
     /// Follows [`Consumers::halt`].

@@ -219,9 +219,18 @@ impl Subscriber {
         }
     }
 
-    /// Counts the oldest unacknowledged delivery as seen. A guess does that at most once for each message.
-    pub(super) fn mark_next_seen(&mut self, is_guess: bool) {
-        self.held.extend(self.flow.sent.pop_front_if(|sent| sent.is_first || !is_guess).map(|sent| sent.delivery));
+    /// Returns the number of the oldest delivery that the client has not acknowledged.
+    pub(super) fn oldest_unacknowledged(&self) -> Option<i64> {
+        self.flow.sent.front().map(|sent| sent.number)
+    }
+
+    /// Gives that delivery back flagged as redelivered, unless it has the flag already. This uses no attempt.
+    pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some(Sent { delivery, .. }) = self.flow.sent.pop_front_if(|sent| sent.is_first) {
+            let outcome = Some(Outcome::ReturnLost { attempted: false });
+            let settlement = Settlement { delivery, outcome, confirm: None, txn: None };
+            self.pump.consumer.settle(broker, &mut shared.session.txns, settlement);
+        }
     }
 
     /// Returns all deliveries to the queue, because the client has emptied its buffer.

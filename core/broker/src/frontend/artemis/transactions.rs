@@ -175,7 +175,7 @@ impl Transactor<'_, '_> {
     pub(super) fn roll_back(&mut self, has_seen_next: bool) -> Result<Reply, Stop> {
         self.consumers.halt(self.broker, self.shared, self.replies.receipt().link)?;
         if has_seen_next {
-            self.consumers.mark_next_seen();
+            self.consumers.mark_next_seen(self.broker, self.shared);
         }
         self.work.failure = None;
         let reply = match std::mem::take(&mut self.work.state) {

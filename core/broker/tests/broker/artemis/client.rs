@@ -110,12 +110,12 @@ pub(crate) struct QueueSpec<'a> {
 }
 
 impl<'a> QueueSpec<'a> {
-    pub(crate) fn anycast(name: &'a str) -> QueueSpec<'a> {
+    pub(crate) const fn anycast(name: &'a str) -> QueueSpec<'a> {
         QueueSpec { address: name, name, filter: None, routing: ANYCAST, durable: true, temporary: false }
     }
 
     /// A durable subscription. JMS names it `CLIENT.NAME`.
-    pub(crate) fn subscription(topic: &'a str, name: &'a str) -> QueueSpec<'a> {
+    pub(crate) const fn subscription(topic: &'a str, name: &'a str) -> QueueSpec<'a> {
         QueueSpec { address: topic, routing: MULTICAST, ..QueueSpec::anycast(name) }
     }
 
@@ -150,7 +150,6 @@ pub(crate) struct ConsumerSpec<'a> {
 /// A delivery whose last byte has arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
-    pub(crate) channel: i64,
     pub(crate) consumer: i64,
     /// What acknowledgements repeat.
     pub(crate) id: i64,
@@ -554,11 +553,11 @@ impl Core {
             Packet::ConsumerEnded { .. } => self.events.push("ended".into()),
             Packet::Deliver { message: Message { body, header }, consumer, count } => {
                 let message = CoreMessage::decode(&header, body);
-                self.on_delivery(Delivery { channel, consumer, id: header.id, count, message });
+                self.on_delivery(Delivery { consumer, id: header.id, count, message });
             }
             Packet::DeliverLarge { consumer, count, header, .. } => {
                 let message = CoreMessage::decode(&header, &[]);
-                let delivery = Delivery { channel, consumer, id: header.id, count, message };
+                let delivery = Delivery { consumer, id: header.id, count, message };
                 self.unfinished.insert((channel, consumer), delivery);
             }
             Packet::DeliverChunk { bytes, continues, consumer } => {
