@@ -7,6 +7,7 @@ mod filter;
 pub mod fuzz;
 mod message;
 mod packet;
+mod send_start;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -15,6 +16,7 @@ mod wire;
 pub use filter::{Filter, SubscriptionName};
 pub use message::{Header, Message, kind, property};
 pub use packet::*;
+pub use send_start::SendStart;
 pub use values::{Properties, PropertyWriter, Value};
 pub use wire::{Error, Text, Trailing, Wire, put_text};
 

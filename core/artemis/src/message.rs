@@ -73,7 +73,7 @@ pub struct Message<'a> {
 }
 
 /// The stated length of a body includes the header of a frame.
-const FRAME_HEADER_BYTES: u32 = 13;
+pub(crate) const FRAME_HEADER_BYTES: u32 = 13;
 
 impl<'a> Wire<'a> for Message<'a> {
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {

@@ -41,6 +41,8 @@ values!(
 impl<'a> Value<'a> {
     /// The type code of a string. In a stream message, an `Option<String>` follows it.
     pub const TEXT: u8 = 10;
+    /// The type code of bytes.
+    pub const BYTES: u8 = 4;
 
     /// Returns the value if it is a string.
     pub fn as_text(self) -> Option<Text<'a>> {

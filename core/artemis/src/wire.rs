@@ -153,6 +153,13 @@ impl<'a> Text<'a> {
         Text(buffer.as_chunks().0)
     }
 
+    /// Returns the text that consists of these code units, unless the last one is incomplete.
+    #[inline]
+    pub fn from_units(bytes: &'a [u8]) -> Option<Text<'a>> {
+        let (units, rest) = bytes.as_chunks();
+        rest.is_empty().then_some(Text(units))
+    }
+
     /// Appends the code units of `text`, without a length.
     pub fn encode(text: &str, out: &mut Vec<u8>) {
         if !text.is_ascii() {
@@ -214,8 +221,7 @@ impl fmt::Debug for Text<'_> {
 impl<'a> Wire<'a> for Text<'a> {
     #[inline]
     fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
-        let (units, rest) = <&[u8] as Wire>::get(input)?.as_chunks();
-        if rest.is_empty() { Ok(Text(units)) } else { Err(Error::InvalidText) }
+        Text::from_units(Wire::get(input)?).ok_or(Error::InvalidText)
     }
 
     #[inline]

@@ -29,6 +29,7 @@ mod received_letters;
 mod relay;
 mod reports;
 mod settle;
+mod spool;
 mod subscribe;
 mod tallies;
 mod temporary;
@@ -54,6 +55,7 @@ pub(crate) use options::AddressOptions;
 pub(crate) use peer::PeerReport;
 pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub(crate) use settle::{RETURN_SEEN, Settlement, Settling, UNCONVERTIBLE};
+pub(crate) use spool::{Spool, SpoolReader};
 pub(crate) use subscribe::TopicSpec;
 pub(crate) use temporary::TemporaryService;
 pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
@@ -331,7 +333,7 @@ impl<'a> Broker<'a> {
                     deliver(self, link.connection, event);
                 }
             }
-            LinksMail::LargeSynced { link, id } => self.resume_backlog(link, ProducerSignal::LargeSynced(id), deliver),
+            LinksMail::LargeFile { link, signal } => self.resume_backlog(link, signal, deliver),
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }

@@ -248,9 +248,10 @@ pub(crate) enum LinksMail {
         link: LinkRef,
         step: OpenStep,
     },
-    LargeSynced {
+    /// The result of an operation on a producer's file.
+    LargeFile {
         link: LinkRef,
-        id: LargeId,
+        signal: ProducerSignal,
     },
     Peer {
         connection: ConnectionId,

@@ -19,6 +19,7 @@ mod peer_login;
 mod publish;
 mod pump;
 mod reading;
+mod split_frame;
 mod transactions;
 
 pub(crate) use admission::{Credentials, Introduction};
@@ -34,6 +35,7 @@ pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
 pub(crate) use publish::{Body, Message, Upload};
 pub(crate) use pump::{Delivery, Pump, Sink, Stored, Unsent};
+pub(crate) use split_frame::{MAX_FIELDS_BYTES, SplitFrame};
 pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 
 use crate::error::Error;
@@ -121,8 +123,6 @@ pub(crate) enum Notice {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Turn {
     pub(crate) has_output: bool,
-    /// Input that is held in memory until its message is complete. It counts against the shard's budget.
-    pub(crate) buffered_bytes: usize,
     /// The front end's own reason to stop reading.
     pub(crate) pause: Option<Pause>,
     /// The monotonic time at which the front end needs a tick.
@@ -302,7 +302,7 @@ impl Session {
             broker.effect(Effect::Output { connection });
         }
         if turn.is_finished {
-            self.reading.release_budget(broker, connection);
+            broker.drop_spools(connection);
             self.log_out(broker);
             if has_socket {
                 broker.effect(Effect::Close { connection });

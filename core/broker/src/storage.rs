@@ -8,11 +8,13 @@ mod held;
 mod large;
 mod pages;
 mod ring;
+mod spools;
 mod working_set;
 
 pub(crate) use crate::mail::Due;
 pub(crate) use large::Client;
 pub(crate) use ring::Ring;
+pub(crate) use spools::SpoolId;
 pub(crate) use working_set::CacheClaim;
 
 use crate::config::Config;

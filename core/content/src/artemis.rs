@@ -4,8 +4,9 @@ mod body;
 mod incoming;
 mod outgoing;
 
-pub(crate) use body::from_amqp10 as body_from_amqp10;
+pub(crate) use body::{put_amqp10, put_map_value, put_stream_item, stream_item_to_amqp10};
 pub use incoming::{Incoming, temporary_name};
+pub(crate) use incoming::{body_too_large, incomplete_zlib};
 pub use outgoing::Outgoing;
 
 use packhorse_artemis::kind;

@@ -26,5 +26,5 @@ pub use fields::{Location, MessageFields, fields_length, stated_duplicate_id, st
 pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};
 pub use trace::{TraceParent, trace_parent};
 
-/// The largest message that is held in memory while it arrives, as an OpenWire frame or a STOMP text is.
+/// The limit for a body that is spooled on arrival: an OpenWire frame, a Core body or a STOMP text.
 pub const MAX_WHOLE_BYTES: u64 = 256 << 20;

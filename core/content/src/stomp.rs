@@ -6,7 +6,7 @@ mod outgoing;
 
 pub(crate) use incoming::correlation_id;
 pub use incoming::{Arrival, Body, Incoming};
-pub use json_map::{TRANSFORMATION, transform};
+pub use json_map::{TRANSFORMATION, check_transformation, transform};
 pub use outgoing::{Delivery, Outgoing};
 
 use packhorse_model::Temporary;

@@ -5,10 +5,15 @@
 
 mod amqp10;
 mod artemis;
+mod from_core;
+mod import;
 mod openwire;
 mod pass;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use from_core::Body as CoreBody;
+pub use import::{CoreLimits, ImportStep, Importer};
 
 use super::openwire::Strings;
 use crate::Error;
@@ -30,7 +35,7 @@ pub enum Target {
     OpenWire(Strings),
     /// STOMP.
     Stomp,
-    /// Artemis Core. A map or stream message is converted in memory.
+    /// Artemis Core.
     Core,
 }
 
@@ -86,6 +91,27 @@ impl Plan {
     }
 }
 
+/// Two passes in a row, for a Core map or stream: the first gives the body as AMQP, and the second recodes that.
+#[derive(Debug)]
+struct Recoding {
+    fields: Bytes,
+    /// The plan of the first pass, the length of its output, and the lengths within that.
+    plan: Plan,
+    length: u64,
+    lengths: Vec<u32>,
+    /// What the second pass takes the body for.
+    kind: MessageKind,
+    first: Pass,
+    second: Pass,
+}
+
+impl Recoding {
+    fn push(&mut self, chunk: Bytes, is_last: bool) -> Result<Vec<u8>, Error> {
+        let amqp = self.first.push(chunk, is_last)?;
+        self.second.push(amqp.into(), self.first.is_done())
+    }
+}
+
 #[derive(Debug)]
 enum Stage {
     /// Collects what precedes the body.
@@ -96,14 +122,8 @@ enum Stage {
         pass: Pass,
     },
     Sending(Pass),
-    /// Appends the body to the fields, for a conversion in memory.
-    Collecting {
-        fields: Bytes,
-        content: Vec<u8>,
-        pass: Pass,
-    },
-    /// What is left to send of that conversion.
-    Converted(Bytes),
+    MeasuringRecoded(Box<Recoding>),
+    SendingRecoded(Box<Recoding>),
     Done,
 }
 
@@ -134,15 +154,12 @@ impl Converter {
 
     /// Returns the range of the stored content to push next. It is empty while earlier input lasts.
     pub fn next_read(&self) -> Range<u64> {
-        match &self.stage {
-            Stage::Converted(_) => self.offset..self.offset,
-            Stage::Measuring { pass, .. } | Stage::Collecting { pass, .. } | Stage::Sending(pass)
-                if pass.has_backlog() =>
-            {
-                self.offset..self.offset
-            }
-            _ => self.offset..self.total.min(self.offset + CHUNK_BYTES),
-        }
+        let has_backlog = match &self.stage {
+            Stage::Measuring { pass, .. } | Stage::Sending(pass) => pass.has_backlog(),
+            Stage::MeasuringRecoded(recoding) | Stage::SendingRecoded(recoding) => recoding.first.has_backlog(),
+            Stage::Fields(_) | Stage::Done => false,
+        };
+        if has_backlog { self.offset..self.offset } else { self.offset..self.total.min(self.offset + CHUNK_BYTES) }
     }
 
     /// Takes the bytes of [`Converter::next_read`]. Fails, before anything is sent, if the message cannot be converted.
@@ -167,7 +184,7 @@ impl Converter {
                 }
             }
             Stage::Measuring { fields, plan, mut pass } => match pass.push(chunk, is_last) {
-                Ok(_) if pass.is_done() => return self.send(fields, &plan, pass.written(), pass.into_lengths()),
+                Ok(_) if pass.is_done() => return self.send(fields, plan, pass.written(), pass.into_lengths()),
                 Ok(_) => self.stage = Stage::Measuring { fields, plan, pass },
                 Err(error) => return self.follow(fields, *plan.fallback.ok_or(error)?),
             },
@@ -178,21 +195,13 @@ impl Converter {
                 }
                 return Ok(Progress::Chunk(converted.into()));
             }
-            Stage::Collecting { fields, mut content, mut pass } => {
-                content.extend(pass.push(chunk, is_last)?);
-                if pass.is_done() {
-                    let (kind, body) = artemis::convert_whole(&content)?;
-                    let outline = Outline { fields, kind, length: body.len() as u64 };
-                    self.stage = Stage::Converted(body);
-                    return Ok(Progress::Ready(outline));
+            Stage::MeasuringRecoded(recoding) => return Ok(self.measure_recoded(recoding, chunk, is_last)),
+            Stage::SendingRecoded(mut recoding) => {
+                let converted = recoding.push(chunk, is_last)?;
+                if !recoding.second.is_done() {
+                    self.stage = Stage::SendingRecoded(recoding);
                 }
-                self.stage = Stage::Collecting { fields, content, pass };
-            }
-            Stage::Converted(mut body) => {
-                if body.len() as u64 > CHUNK_BYTES {
-                    self.stage = Stage::Converted(body.split_off(CHUNK_BYTES as usize));
-                }
-                return Ok(Progress::Chunk(body));
+                return Ok(Progress::Chunk(converted.into()));
             }
             Stage::Done => unreachable!("nothing is read after the last chunk"),
         }
@@ -201,27 +210,57 @@ impl Converter {
 
     fn follow(&mut self, fields: Bytes, plan: Plan) -> Result<Progress, Error> {
         if let Some(length) = plan.length {
-            return self.send(fields, &plan, length, Vec::new());
+            return self.send(fields, plan, length, Vec::new());
         }
         let pass = self.begin_pass(&plan, None);
         self.stage = Stage::Measuring { fields, plan, pass };
         Ok(Progress::Preparing)
     }
 
-    fn send(&mut self, fields: Bytes, plan: &Plan, length: u64, lengths: Vec<u32>) -> Result<Progress, Error> {
+    fn send(&mut self, fields: Bytes, plan: Plan, length: u64, lengths: Vec<u32>) -> Result<Progress, Error> {
         if self.target != Target::Stomp {
             pass::check_length(length)?;
         }
-        let (pass, mut kind) = (self.begin_pass(plan, Some(lengths)), plan.kind);
-        if self.target == Target::Core && matches!(kind, MessageKind::Map | MessageKind::Stream) {
-            if length <= crate::MAX_WHOLE_BYTES {
-                self.stage = Stage::Collecting { content: fields.to_vec(), fields, pass };
-                return Ok(Progress::Preparing);
-            }
-            kind = MessageKind::Bytes;
+
+        let first = self.begin_pass(&plan, Some(lengths.clone()));
+        if self.target == Target::Core && matches!(plan.kind, MessageKind::Map | MessageKind::Stream) {
+            let kind = MessageKind::Map;
+            let second = Pass::new(&[artemis::recoder(kind, &fields)], false, None);
+            let recoding = Recoding { fields, plan, length, lengths, kind, first, second };
+            self.stage = Stage::MeasuringRecoded(Box::new(recoding));
+            return Ok(Progress::Preparing);
         }
-        self.stage = Stage::Sending(pass);
-        Ok(Progress::Ready(Outline { fields, kind, length }))
+
+        self.stage = Stage::Sending(first);
+        Ok(Progress::Ready(Outline { fields, kind: plan.kind, length }))
+    }
+
+    /// Tries the body as a map, and then as a stream. One that is neither arrives as bytes, in its AMQP encoding.
+    fn measure_recoded(&mut self, mut recoding: Box<Recoding>, chunk: Bytes, is_last: bool) -> Progress {
+        let fits = recoding.push(chunk, is_last).is_ok();
+        if fits && !recoding.second.is_done() {
+            self.stage = Stage::MeasuringRecoded(recoding);
+            return Progress::Preparing;
+        }
+
+        recoding.first = self.begin_pass(&recoding.plan, Some(recoding.lengths.clone()));
+        let fields = recoding.fields.clone();
+        if fits {
+            let outline = Outline { fields, kind: recoding.kind, length: recoding.second.written() };
+            let recoder = artemis::recoder(recoding.kind, &recoding.fields);
+            recoding.second = Pass::new(&[recoder], false, Some(recoding.second.into_lengths()));
+            self.stage = Stage::SendingRecoded(recoding);
+            return Progress::Ready(outline);
+        }
+        if recoding.kind == MessageKind::Map {
+            recoding.kind = MessageKind::Stream;
+            recoding.second = Pass::new(&[artemis::recoder(recoding.kind, &fields)], false, None);
+            self.stage = Stage::MeasuringRecoded(recoding);
+            return Progress::Preparing;
+        }
+
+        self.stage = Stage::Sending(recoding.first);
+        Progress::Ready(Outline { fields, kind: MessageKind::Bytes, length: recoding.length })
     }
 
     fn begin_pass(&mut self, plan: &Plan, lengths: Option<Vec<u32>>) -> Pass {

@@ -50,6 +50,17 @@ macro_rules! message {
                 })
             }
 
+            /// Reads the fields that precede the content.
+            fn skip_to_content(reader: &mut Reader<'a>) -> Result<(), Error> {
+                $(
+                    if stringify!($field) == "content" {
+                        return Ok(());
+                    }
+                    reader.read::<$type>()?;
+                )*
+                unreachable!("a message has a field for its content")
+            }
+
             pub(crate) fn write_fields(&self, out: &mut Vec<u8>) {
                 $(self.$field.write(out);)*
                 if self.kind == MessageKind::Blob {
@@ -235,6 +246,25 @@ pub struct MessageStart<'a> {
 }
 
 impl<'a> MessageStart<'a> {
+    /// Returns where the content lies in a message frame, given the start of the frame. The 32-bit length of the content
+    /// precedes it.
+    ///
+    /// # Errors
+    /// As [`MessageStart::decode`].
+    pub fn locate_content(bytes: &'a [u8]) -> Result<Option<std::ops::Range<usize>>, Error> {
+        let mut reader = Reader::new(bytes);
+        let (_size, _kind): (i32, MessageKind) = (reader.read()?, reader.read()?);
+        let (_command_id, _response_required): (i32, bool) = (reader.read()?, reader.read()?);
+        Message::skip_to_content(&mut reader)?;
+        if !reader.read::<bool>()? {
+            return Ok(None);
+        }
+
+        let length = crate::wire::length(reader.read()?)?;
+        let start = bytes.len() - reader.rest().len();
+        Ok(Some(start..start + length))
+    }
+
     /// Decodes the start of a frame, including its size prefix.
     ///
     /// # Errors

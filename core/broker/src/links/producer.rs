@@ -1,9 +1,10 @@
 //! Publishing on a link, in order.
 //!
 //! A large message streams into a file and reaches its queue when that is synced. Later messages of the link wait
-//! behind it in the producer's backlog.
+//! behind it in the producer's backlog. A message with a spooled body waits there from the start of its import.
 
 mod copies;
+mod import;
 mod routed;
 mod upload;
 
@@ -17,6 +18,7 @@ use crate::mail::{
 };
 use crate::topology::Route;
 use copies::Copies;
+use import::Import;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId, TxnId,
 };
@@ -63,6 +65,8 @@ pub(crate) struct Resumed {
 /// Where a backlogged message goes.
 #[derive(Debug)]
 enum Plan {
+    /// That is decided when the message has its stored form.
+    Import(Box<Import>),
     Direct(Recipient),
     Copies(Box<Copies>),
     /// For the agent. `None` once it has been sent there.
@@ -162,6 +166,19 @@ impl Producer {
     /// Takes in a signal that a backlogged message has waited for.
     fn update_backlog(&mut self, signal: ProducerSignal) {
         match signal {
+            ProducerSignal::LargeWritten { id, written } => {
+                if let Some(upload) = &mut self.upload {
+                    upload.on_written(id, written);
+                }
+                if let Some(Backlogged { to: Plan::Import(import), .. }) = self.backlog.front_mut() {
+                    import.on_written(id, written);
+                }
+            }
+            ProducerSignal::SpoolRead(chunk)
+                if let Some(Backlogged { to: Plan::Import(import), .. }) = self.backlog.front_mut() =>
+            {
+                import.on_read(chunk)
+            }
             ProducerSignal::LargeSynced(id) => {
                 self.backlog.iter_mut().for_each(|waiting| waiting.unsynced.retain(|other| *other != id))
             }
@@ -169,7 +186,7 @@ impl Producer {
                 match &mut first.to {
                     Plan::Direct(to) => to.on_created(error),
                     Plan::Copies(copies) => copies.on_created(error),
-                    Plan::Request(_) | Plan::Served(_) => {}
+                    Plan::Import(_) | Plan::Request(_) | Plan::Served(_) => {}
                 }
             }
             ProducerSignal::Committed(error)
@@ -315,6 +332,7 @@ impl Broker<'_> {
             return None;
         }
         let progress = match &mut first.to {
+            Plan::Import(_) => return self.continue_import(from, txns),
             Plan::Direct(to) => {
                 self.poll_recipient(from.link, &from.user, to).map_ok(|route| *to = Recipient::Found(route))
             }
@@ -337,13 +355,13 @@ impl Broker<'_> {
         let result = match to {
             Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
             to if let Err(error) = progress.and_then(|()| self.check_space_after_close(from.link, &message)) => {
-                self.discard_planned(txns, &message, &to);
+                self.discard_planned(txns, &message, to);
                 self.refuse_copies(from.link, confirm, error)
             }
             Plan::Copies(mut copies) => from.publish_copies(self, &mut copies, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
             Plan::Served(_) => self.complete(from.link, txns, &message),
-            Plan::Direct(_) | Plan::Request(_) => unreachable!("the message is ready"),
+            Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => unreachable!("the message is ready"),
         };
         Some(Resumed { confirm, txn, result })
     }
@@ -357,9 +375,11 @@ impl Broker<'_> {
         Published::Pending
     }
 
-    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: &Plan) {
-        if let Plan::Copies(copies) = to {
-            copies.files.iter().for_each(|file| self.cx.storage.large().abort(*file));
+    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan) {
+        match to {
+            Plan::Copies(copies) => copies.files.iter().for_each(|file| self.cx.storage.large().abort(*file)),
+            Plan::Import(import) => import.abort(self),
+            Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
         }
         self.discard(txns, message);
     }
@@ -445,8 +465,9 @@ impl Broker<'_> {
         credit: u32,
     ) -> Option<u32> {
         match signal {
-            ProducerSignal::LargeWritten { id, written } => of.upload.as_mut()?.on_written(id, written),
-            ProducerSignal::LargeSynced(_)
+            ProducerSignal::LargeWritten { .. }
+            | ProducerSignal::LargeSynced(_)
+            | ProducerSignal::SpoolRead(_)
             | ProducerSignal::DestinationCreated(_)
             | ProducerSignal::Backlogged
             | ProducerSignal::Committed(_) => of.update_backlog(signal),
@@ -504,17 +525,18 @@ impl Broker<'_> {
         if reason != CloseReason::Lost {
             return (!producer.backlog.is_empty()).then_some(producer);
         }
-        producer.backlog.retain_mut(|Backlogged { message, to, .. }| {
-            if let Plan::Request(None) = to {
+        for mut waiting in std::mem::take(&mut producer.backlog) {
+            txns.count_backlog(waiting.message.txn, -1);
+            if let Plan::Request(None) = waiting.to {
                 // It must stay for its answer.
-                txns.count_backlog(message.txn.take(), -1);
+                waiting.message.txn = None;
             }
-            if message.txn.is_some() {
-                txns.count_backlog(message.txn, -1);
-                self.discard_planned(txns, message, to);
+            if waiting.message.txn.is_some() {
+                self.discard_planned(txns, &waiting.message, waiting.to);
+            } else {
+                producer.backlog.push_back(waiting);
             }
-            message.txn.is_none()
-        });
+        }
         self.publish_orphaned(*producer);
         None
     }

@@ -134,6 +134,8 @@ pub(crate) enum ProducerSignal {
         written: u64,
     },
     LargeSynced(LargeId),
+    /// A chunk of a spooled body, or `None` if its file is unreadable.
+    SpoolRead(Option<Bytes>),
     /// A message has been backlogged, because its destination must be created.
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.

@@ -492,7 +492,7 @@ impl<E: Encoder> Channel<E> {
     }
 
     /// `has_unread` tells whether input waits behind the running command.
-    pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool, buffered_bytes: usize) -> Status {
+    pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool) -> Status {
         let is_finished = self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
         if is_finished {
             // The output keeps these back if a message is incomplete, or the client would take them for its body.
@@ -504,7 +504,7 @@ impl<E: Encoder> Channel<E> {
         }
         let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
         let has_output = !self.output.fill().is_empty;
-        self.session.end_turn(broker, Turn { has_output, buffered_bytes, pause, deadline_ms: None, is_finished })
+        self.session.end_turn(broker, Turn { has_output, pause, deadline_ms: None, is_finished })
     }
 
     /// Closes the channel for a reason that no command has caused.

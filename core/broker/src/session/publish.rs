@@ -1,8 +1,9 @@
-//! Messages on their way in. A large one goes into a file of its own, as it arrives or after it was read whole.
+//! Messages on their way in. A large one goes into a file of its own, as it arrives or from its spool.
 
 use super::Session;
+use crate::content::stream::Importer;
 use crate::error::Error;
-use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
+use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed, SpoolReader};
 use crate::mail::{OnDuplicate, Pacing, Payload, ProducerSignal, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Head, Identity};
@@ -11,10 +12,24 @@ use packhorse_model::{Head, Identity};
 #[derive(Debug)]
 pub(crate) enum Body<'a> {
     Small(Payload<'a>),
-    /// A large message that was read whole, in two parts.
-    Large(&'a [u8], Bytes),
+    /// A message that was small enough to be read whole, and has become large in its stored form.
+    Large(Bytes),
     /// What was passed to [`Session::upload`].
     Uploaded,
+    /// A body as the client has sent it, and what makes the stored form from it.
+    Spooled(SpoolReader, Box<Importer>),
+}
+
+impl<'a> Body<'a> {
+    /// Returns the body for stored content that is in memory.
+    #[inline]
+    pub(crate) fn whole(content: &'a [u8]) -> Body<'a> {
+        if content.len() <= LARGE_FROM_BYTES {
+            Body::Small(Payload::Slice(content))
+        } else {
+            Body::Large(Bytes::copy_from_slice(content))
+        }
+    }
 }
 
 /// A complete message. The other fields are those of [`Publish`].
@@ -62,18 +77,20 @@ impl Session {
         message: Message<'_>,
     ) -> Result<Published, Error> {
         let Message { head, body, confirm, identity, txn, pacing } = message;
+        let identity = identity.map(|identity| self.identify(from, identity, txn));
         let payload = match body {
             Body::Small(payload) => payload,
-            Body::Large(front, rest) => {
-                if !front.is_empty() {
-                    self.upload(broker, from, Upload::Append(Bytes::copy_from_slice(front)))?;
-                }
-                self.upload(broker, from, Upload::Append(rest))?;
+            Body::Large(content) => {
+                self.upload(broker, from, Upload::Append(content))?;
                 broker.finish_large(from)
             }
             Body::Uploaded => broker.finish_large(from),
+            Body::Spooled(body, importer) => {
+                let message = Publish { head, payload: Payload::Slice(&[]), confirm, identity, txn, pacing };
+                self.reading.observe(from, self.uses_credit);
+                return Ok(broker.publish_spooled(from, &mut self.txns, message, body, *importer));
+            }
         };
-        let identity = identity.map(|identity| self.identify(from, identity, txn));
         let result = broker.publish(from, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
         self.reading.observe(from, self.uses_credit);
         Ok(result)

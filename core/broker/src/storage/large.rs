@@ -1,5 +1,6 @@
 //! Large bodies, which stream into and out of files of their own.
 
+use super::spools::Spools;
 use crate::mail::{Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal, QueuesMail};
 use crate::outbox::Outbox;
 use bytes::Bytes;
@@ -10,10 +11,29 @@ use packhorse_store::{LargeOp, LoadLarge, Store};
 #[derive(Clone, Copy)]
 pub(crate) enum Client {
     Link(LinkRef),
+    /// The connection that writes a spool, or the producer that reads one.
+    Spool(LinkRef),
     Lanes(QueueId),
     /// A queue that needs the fields of this entry.
     Prefix(EntryKey),
     Command(u64),
+}
+
+impl Client {
+    fn answer_read(self, token: u64, bytes: Option<Bytes>, outbox: &mut Outbox) {
+        match self {
+            Client::Command(id) => outbox.post(CommandStep::Chunk(bytes).of(id)),
+            Client::Link(link) => outbox.answer(link, Answer::LargeLoaded(bytes)),
+            Client::Spool(link) => signal_backlog(link, ProducerSignal::SpoolRead(bytes), outbox),
+            Client::Lanes(queue) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Read(token, bytes)))),
+            Client::Prefix(key) => outbox.post(Body::Queues(QueuesMail::PrefixRead(key, bytes))),
+        }
+    }
+}
+
+/// Sends a signal that reaches a producer's backlog even if its connection has ended.
+fn signal_backlog(link: LinkRef, signal: ProducerSignal, outbox: &mut Outbox) {
+    outbox.post(Body::Links(LinksMail::LargeFile { link, signal }));
 }
 
 impl From<LinkRef> for Client {
@@ -36,12 +56,13 @@ pub(crate) struct LargeBodies {
     files_created: u32,
     last_token: u64,
     writes: Vec<LargeOp>,
-    reads: Vec<LoadLarge>,
+    pub(super) reads: Vec<LoadLarge>,
     /// By the number of the file.
     writers: SortedMap<u64, Client>,
-    readers: SortedMap<u64, Client>,
+    pub(super) readers: SortedMap<u64, Client>,
     /// Chunks that were in memory already, for the next turn.
-    deferred: Vec<(LinkRef, Bytes)>,
+    deferred: Vec<(Client, Bytes)>,
+    pub(super) spools: Spools,
 }
 
 impl LargeBodies {
@@ -75,25 +96,34 @@ impl LargeBodies {
 
     /// Returns the token of the read.
     pub(crate) fn read(&mut self, reader: impl Into<Client>, id: LargeId, offset: u64, length: u32) -> u64 {
-        self.last_token += 1;
-        self.readers.insert(self.last_token, reader.into());
-        self.reads.push(LoadLarge { token: self.last_token, id, offset, length });
+        let read = self.register_read(reader.into(), id, offset, length);
+        self.reads.push(read);
         self.last_token
     }
 
+    pub(super) fn register_read(&mut self, reader: Client, id: LargeId, offset: u64, length: u32) -> LoadLarge {
+        self.last_token += 1;
+        self.readers.insert(self.last_token, reader);
+        LoadLarge { token: self.last_token, id, offset, length }
+    }
+
     /// Answers a read from memory in the next turn, so that a long conversion does not hold up the shard.
-    pub(crate) fn defer(&mut self, link: LinkRef, chunk: Bytes) {
-        self.deferred.push((link, chunk));
+    pub(crate) fn defer(&mut self, reader: impl Into<Client>, chunk: Bytes) {
+        self.deferred.push((reader.into(), chunk));
     }
 
     pub(crate) fn answer_deferred(&mut self, outbox: &mut Outbox) {
-        self.deferred.drain(..).for_each(|(link, chunk)| outbox.answer(link, Answer::LargeLoaded(Some(chunk))));
+        for (reader, chunk) in self.deferred.drain(..) {
+            reader.answer_read(0, Some(chunk), outbox);
+        }
     }
 
-    pub(crate) fn on_written(&self, id: LargeId, written: u64, outbox: &mut Outbox) {
+    pub(crate) fn on_written(&mut self, id: LargeId, written: u64, outbox: &mut Outbox) {
         match self.writers.get(&id.0).copied() {
-            Some(Client::Link(link)) => {
-                outbox.answer(link, Answer::Producer(ProducerSignal::LargeWritten { id, written }))
+            Some(Client::Link(link)) => signal_backlog(link, ProducerSignal::LargeWritten { id, written }, outbox),
+            Some(Client::Spool(origin)) => {
+                self.on_spool_written(origin.connection, id, written);
+                outbox.answer(origin, Answer::Producer(ProducerSignal::StoreChanged));
             }
             Some(Client::Lanes(queue)) => {
                 outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Written(id, written))))
@@ -105,21 +135,15 @@ impl LargeBodies {
     pub(crate) fn on_synced(&mut self, id: LargeId, outbox: &mut Outbox) {
         match self.writers.remove(&id.0) {
             Some(Client::Command(command)) => outbox.post(CommandStep::FileSynced(id).of(command)),
-            Some(Client::Link(link)) => outbox.post(Body::Links(LinksMail::LargeSynced { link, id })),
+            Some(Client::Link(link)) => signal_backlog(link, ProducerSignal::LargeSynced(id), outbox),
             Some(Client::Lanes(queue)) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id)))),
-            Some(Client::Prefix(_)) | None => {}
+            Some(Client::Prefix(_) | Client::Spool(_)) | None => {}
         }
     }
 
     pub(crate) fn on_read(&mut self, token: u64, bytes: Option<Bytes>, outbox: &mut Outbox) {
-        match self.readers.remove(&token) {
-            Some(Client::Command(id)) => outbox.post(CommandStep::Chunk(bytes).of(id)),
-            Some(Client::Link(link)) => outbox.answer(link, Answer::LargeLoaded(bytes)),
-            Some(Client::Lanes(queue)) => {
-                outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Read(token, bytes))))
-            }
-            Some(Client::Prefix(key)) => outbox.post(Body::Queues(QueuesMail::PrefixRead(key, bytes))),
-            None => {}
+        if let Some(reader) = self.readers.remove(&token) {
+            reader.answer_read(token, bytes, outbox);
         }
     }
 
@@ -133,6 +157,6 @@ impl LargeBodies {
     }
 
     pub(super) fn transfers(&self) -> usize {
-        self.writers.len() + self.readers.len()
+        self.writers.len() + self.readers.len() + self.deferred.len()
     }
 }

@@ -1,5 +1,11 @@
 //! Large messages stream in and out, and what stands behind them keeps its order.
 
+pub(crate) mod allocations;
+mod amqp091;
+mod artemis;
+pub(crate) mod stalling;
+mod stomp;
+
 use crate::world::{C, Msg, ReceiverTerms, SenderTerms, World, each, each_with, number};
 use packhorse_amqp10::codec::{SenderSettleMode, Transfer};
 use packhorse_broker::{Command, Reply};

@@ -11,7 +11,7 @@ const STRING8: u8 = 0xa1;
 const STRING32: u8 = 0xb1;
 
 /// Appends a value as AMQP. Returns false if it has an unpaired surrogate, which is replaced.
-pub(super) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
+pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Value<'_>) -> bool {
     match value {
         Value::Null => codec::put_null(out),
         Value::Boolean(value) => codec::put_boolean(out, value),
@@ -68,7 +68,8 @@ pub(super) fn to_amqp10(kind: u8, mut body: &[u8], out: &mut Vec<u8>) -> Option<
     (is_exact && input.is_empty()).then_some(())
 }
 
-fn stream_item_to_amqp10(input: &mut &[u8], out: &mut Vec<u8>) -> Result<bool, packhorse_artemis::Error> {
+/// Returns false if no AMQP value holds the item exactly.
+pub(crate) fn stream_item_to_amqp10(input: &mut &[u8], out: &mut Vec<u8>) -> Result<bool, packhorse_artemis::Error> {
     if input[0] != Value::TEXT {
         return Value::get(input).map(|value| value != Value::Null && put_amqp10(out, value));
     }
@@ -104,7 +105,7 @@ pub(super) fn put_entry(map: &mut PropertyWriter<'_>, name: &str, value: Scalar<
 }
 
 /// Returns the Core type and body. A body that fits no type becomes bytes, in its AMQP encoding.
-pub(crate) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
+pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
     let stated =
         view.message_annotation(MESSAGE_TYPE).and_then(|code| KINDS.get(usize::try_from(code.as_integer()?).ok()?));
     let (stated, is_object) = (stated.copied().unwrap_or(kind::PLAIN), binary_kind(view) == MessageKind::Object);
@@ -162,14 +163,28 @@ fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>) -> Option<u8> {
 
 fn put_stream<'v>(out: &mut Vec<u8>, items: impl Iterator<Item = codec::Value<'v>>) -> Option<u8> {
     for item in items {
-        match body_scalar(item.data())? {
-            Scalar::Typed(Primitive::Null) => out.extend([Value::TEXT, 0]),
-            Scalar::Typed(value) => typed(value).put(out),
-            Scalar::Text(text) => {
-                out.push(Value::TEXT);
-                Some(text.into_owned()).put(out);
-            }
-        }
+        put_stream_item(out, body_scalar(item.data())?);
     }
     Some(kind::STREAM)
+}
+
+pub(crate) fn put_stream_item(out: &mut Vec<u8>, item: Scalar<'_>) {
+    match item {
+        Scalar::Typed(Primitive::Null) => out.extend([Value::TEXT, 0]),
+        Scalar::Typed(value) => typed(value).put(out),
+        Scalar::Text(text) => {
+            out.push(Value::TEXT);
+            Some(text.into_owned()).put(out);
+        }
+    }
+}
+
+pub(crate) fn put_map_value(out: &mut Vec<u8>, value: Scalar<'_>) {
+    match value {
+        Scalar::Typed(value) => typed(value).put(out),
+        Scalar::Text(text) => {
+            out.push(Value::TEXT);
+            put_text(out, &[&text]);
+        }
+    }
 }

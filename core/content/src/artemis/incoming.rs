@@ -4,14 +4,18 @@ use super::body::{self, put_amqp10};
 use super::{Buffers, KINDS, MESSAGE_TYPE, PREFIXES, RAW_KIND};
 use crate::amqp10::{self, JAVA_OBJECT, OCTET_STREAM};
 use crate::stomp::{Arrival, Target, correlation_id};
-use crate::stream::CHUNK_BYTES;
+use crate::stream::{CHUNK_BYTES, CoreBody, CoreLimits, Importer};
 use crate::{Error, ErrorKind};
+use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, MessageView, Section};
 use packhorse_artemis::{Header, Text, Value, kind, property};
 use packhorse_model::{BrokerId, DuplicateId, QueueName, Temporary};
 use packhorse_openwire::Inflater;
+
+/// A body that inflates to more is imported in chunks.
+const MAX_INFLATED_BYTES: usize = 1 << 20;
 
 /// Returns the broker's name for a temporary destination that a client has named `alias`.
 pub fn temporary_name(alias: &str, is_topic: bool, home: BrokerId) -> QueueName {
@@ -26,8 +30,8 @@ pub struct Incoming<'a> {
     pub to: Target<'a>,
     /// The broker that has the connection.
     pub home: BrokerId,
-    /// The limit for a body after decompression.
-    pub max_body_bytes: usize,
+    /// The limits on its size.
+    pub limits: CoreLimits,
     /// The sender's name, if the broker adds it.
     pub user: Option<&'a str>,
     /// Broker time, in milliseconds.
@@ -38,6 +42,14 @@ pub struct Incoming<'a> {
 
 fn invalid(text: String) -> Error {
     Error::new(ErrorKind::Invalid, text)
+}
+
+pub(crate) fn incomplete_zlib() -> Error {
+    invalid("the compressed body is not a complete zlib stream".into())
+}
+
+pub(crate) fn body_too_large(limit: u64, length: u64) -> Error {
+    invalid(format!("a body must have at most {limit} bytes after decompression, got {length} or more"))
 }
 
 /// The values of the reserved properties, in the order of their names.
@@ -62,6 +74,11 @@ impl<'a> Reserved<'a> {
     }
 
     #[inline]
+    fn is_compressed(&self) -> bool {
+        self.get(property::COMPRESSED) == Some(Value::Boolean(true))
+    }
+
+    #[inline]
     fn text<'b>(&self, name: &str, buffer: &'b mut Vec<u8>) -> Result<Option<&'b str>, Error> {
         let Some(value) = self.get(name) else { return Ok(None) };
         Ok(Some(value.as_text().ok_or_else(|| wrong_type(name, "a string", value))?.read(buffer)))
@@ -80,17 +97,59 @@ fn wrong_type(name: &str, wanted: &str, value: Value<'_>) -> Error {
 
 impl Incoming<'_> {
     /// Replaces `out` with an AMQP message. Also returns the offset at which its content starts.
-    pub fn encode(&self, body: &[u8], buffers: &mut Buffers, out: &mut Vec<u8>) -> Result<(Arrival, usize), Error> {
+    ///
+    /// Returns `None` if the body inflates so far that it needs [`Incoming::import`].
+    pub fn encode(
+        &self,
+        body: &[u8],
+        buffers: &mut Buffers,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<(Arrival, usize)>, Error> {
         let reserved = Reserved::of(self.header);
-        let is_compressed = reserved.get(property::COMPRESSED) == Some(Value::Boolean(true));
-        let inflated = is_compressed.then(|| self.inflate(body)).transpose()?;
+        let mut inflated = None;
+        if reserved.is_compressed() {
+            inflated = self.inflate(body)?;
+            if inflated.is_none() {
+                return Ok(None);
+            }
+        }
+
         let body = inflated.as_deref().unwrap_or(body);
         self.put_fields(&reserved, false, buffers, out)?;
         if body::to_amqp10(self.header.kind, body, out).is_none() {
             self.put_fields(&reserved, true, buffers, out)?;
             message::write_data(out, body);
         }
-        let view = MessageView::parse(out, &Limits::default())
+
+        let (arrival, start) = self.read_arrival(out)?;
+        self.limits.check_stored((out.len() - start) as u64)?;
+        Ok(Some((arrival, start)))
+    }
+
+    /// As [`Incoming::encode`], but leaves out the body, and returns the importer for its `length` bytes.
+    pub fn import(
+        &self,
+        length: u64,
+        buffers: &mut Buffers,
+        out: &mut Vec<u8>,
+    ) -> Result<(Arrival, usize, Importer), Error> {
+        let reserved = Reserved::of(self.header);
+        self.put_fields(&reserved, true, buffers, out)?;
+        let (_, start) = self.read_arrival(out)?;
+        let raw_fields = Bytes::copy_from_slice(&out[start..]);
+
+        self.put_fields(&reserved, false, buffers, out)?;
+        let (arrival, start) = self.read_arrival(out)?;
+        let fields = Bytes::copy_from_slice(&out[start..]);
+
+        let body = CoreBody { kind: self.header.kind, length, is_compressed: reserved.is_compressed() };
+        Ok((arrival, start, Importer::core(body, fields, raw_fields, self.limits)))
+    }
+
+    /// Checks an AMQP message. Also returns the offset at which its content starts.
+    #[inline]
+    fn read_arrival(&self, message: &[u8]) -> Result<(Arrival, usize), Error> {
+        let view = MessageView::parse(message, &Limits::default())
             .map_err(|error| invalid(format!("the message cannot be stored: {error}")))?;
         let (mut head, start) = amqp10::read(&view, self.header.durable, self.broker_ms);
         amqp10::read_times(&view, &mut head, self.wall_ms)?;
@@ -98,18 +157,25 @@ impl Incoming<'_> {
         Ok((Arrival { head, duplicate_id: amqp10::stated_duplicate_id(&view)? }, start))
     }
 
+    /// Returns `None` if the result would exceed [`MAX_INFLATED_BYTES`].
     #[cold]
-    fn inflate(&self, mut input: &[u8]) -> Result<Vec<u8>, Error> {
-        let (mut inflater, mut out, limit) = (Inflater::default(), Vec::new(), self.max_body_bytes);
-        while out.len() <= limit {
+    fn inflate(&self, mut input: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let mut inflater = Inflater::default();
+        let mut out = Vec::new();
+        while out.len() <= MAX_INFLATED_BYTES {
             let before = (input.len(), out.len());
-            match inflater.inflate(&mut input, &mut out, CHUNK_BYTES as usize) {
-                Ok(true) => return Ok(out),
-                Ok(false) if before != (input.len(), out.len()) => {}
-                _ => return Err(invalid("the compressed body is not a complete zlib stream".into())),
+            let is_end = inflater.inflate(&mut input, &mut out, CHUNK_BYTES as usize).map_err(|_| incomplete_zlib())?;
+            if out.len() as u64 > self.limits.body_bytes {
+                return Err(body_too_large(self.limits.body_bytes, out.len() as u64));
+            }
+            if is_end {
+                return Ok(Some(out));
+            }
+            if before == (input.len(), out.len()) {
+                return Err(incomplete_zlib());
             }
         }
-        Err(invalid(format!("a body must have at most {limit} bytes after decompression, got {} or more", out.len())))
+        Ok(None)
     }
 
     fn put_fields(

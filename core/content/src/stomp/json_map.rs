@@ -57,14 +57,21 @@ fn read_entry(entry: &Value) -> Option<(String, Vec<u8>)> {
     put_value(&mut out, kind, &text(value)).map(|()| (text(name), out))
 }
 
-/// Applies the named transformation to the text of a `SEND`. Returns an encoded AMQP map, or why there is none.
-pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+/// Returns why the named transformation cannot apply to a text of this length, if it cannot.
+pub fn check_transformation(name: &str, length: u64) -> Result<(), String> {
     if name != NAME {
         return Err(unsupported(name));
     }
-    if body.len() > MAX_BYTES {
-        return Err(format!("a map must have at most {MAX_BYTES} bytes of JSON, got {}", body.len()));
+    if length > MAX_BYTES as u64 {
+        return Err(format!("a map must have at most {MAX_BYTES} bytes of JSON, got {length}"));
     }
+    Ok(())
+}
+
+/// Applies the named transformation to the text of a `SEND`. Returns an encoded AMQP map, or why there is none.
+pub fn transform(name: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+    check_transformation(name, body.len() as u64)?;
+
     let document: Value = serde_json::from_slice(body).map_err(|error| format!("invalid JSON: {error}"))?;
     let only = |value: &'_ Value, key| value.as_object().is_some_and(|it| it.keys().all(|other| other == key));
     let maps = items(&document["map"]);

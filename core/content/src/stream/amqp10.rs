@@ -11,8 +11,19 @@ use packhorse_amqp10::message::{MessageView, Section};
 use packhorse_model::Head;
 use packhorse_openwire::{MessageKind, ValueStart};
 
+/// The descriptors of the body sections.
+pub(super) const DATA: &[u8] = b"\x00\x53\x75";
+pub(super) const SEQUENCE: &[u8] = b"\x00\x53\x76";
+pub(super) const VALUE: &[u8] = b"\x00\x53\x77";
+/// The constructors with a 32-bit length.
+pub(super) const BINARY: &[u8] = b"\xb0";
+pub(super) const STRING: &[u8] = b"\xb1";
+pub(super) const LIST: &[u8] = b"\xd0";
+pub(super) const MAP: &[u8] = b"\xd1";
+pub(super) const NULL: &[u8] = b"\x40";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Type {
+pub(super) enum Type {
     Null,
     Binary,
     String,
@@ -24,12 +35,12 @@ enum Type {
 
 /// What the first bytes of an encoded value say about it.
 #[derive(Clone, Copy, Debug)]
-struct Extent {
-    of: Type,
+pub(super) struct Extent {
+    pub(super) of: Type,
     /// The length of the constructor, size and count.
     header: usize,
     length: u64,
-    count: u32,
+    pub(super) count: u32,
 }
 
 impl Extent {
@@ -63,17 +74,17 @@ impl Extent {
     }
 
     /// Skips the header of the next value.
-    fn enter(input: &mut &[u8]) -> Result<Extent, Error> {
+    pub(super) fn enter(input: &mut &[u8]) -> Result<Extent, Error> {
         let extent = Extent::read(input).ok_or_else(pass::truncated)?;
         take(input, extent.header).map(|_| extent)
     }
 
-    fn run(self, coding: Coding) -> pass::Part {
+    pub(super) fn run(self, coding: Coding) -> pass::Part {
         Run(Some(self.length - self.header as u64), coding)
     }
 }
 
-fn after_descriptor(described: &[u8]) -> Option<&[u8]> {
+pub(super) fn after_descriptor(described: &[u8]) -> Option<&[u8]> {
     Some(Value::first(described.get(1..)?, &Limits::default()).ok()?.1)
 }
 
@@ -180,7 +191,7 @@ impl Part {
 }
 
 /// Takes the next value if it fits into the window.
-fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
+pub(super) fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
     let (value, _) = Value::first(&input[..input.len().min(WINDOW_BYTES)], &Limits::default()).ok()?;
     *input = &input[value.as_bytes().len()..];
     Some(value)
@@ -205,6 +216,6 @@ fn open(extent: Extent, in_map: Option<Strings>, out: &mut Writer) -> Result<(),
 }
 
 /// Selects the fallback, which every plan with these parts has.
-fn unfit() -> Error {
+pub(super) fn unfit() -> Error {
     Error::new(ErrorKind::Invalid, "the body fits no JMS message type")
 }

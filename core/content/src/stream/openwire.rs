@@ -1,5 +1,6 @@
 //! The plans and parts that read an OpenWire body.
 
+use super::amqp10::{BINARY, DATA, LIST, MAP, NULL, SEQUENCE, STRING, VALUE};
 use super::pass::{self, Coding, Part::*, WINDOW_BYTES, Writer, take};
 use super::{Plan, Target};
 use crate::Error;
@@ -8,15 +9,6 @@ use bytes::Bytes;
 use packhorse_amqp10::codec;
 use packhorse_openwire::{self as wire, Message, MessageKind, Primitive, Text, ValueStart};
 
-/// The descriptors of AMQP's body sections.
-const DATA: &[u8] = b"\x00\x53\x75";
-const SEQUENCE: &[u8] = b"\x00\x53\x76";
-const VALUE: &[u8] = b"\x00\x53\x77";
-/// AMQP's constructors with a 32-bit length.
-const BINARY: &[u8] = b"\xb0";
-const STRING: &[u8] = b"\xb1";
-const LIST: &[u8] = b"\xd0";
-const MAP: &[u8] = b"\xd1";
 /// The length of compressed bytes, or the count of a map.
 const PREFIX_BYTES: usize = 4;
 
@@ -88,7 +80,7 @@ impl Part {
                 match (is_amqp, is_null) {
                     (false, _) => out.then([text]),
                     (true, false) => out.then([Literal(VALUE), Literal(STRING), Sized(vec![text])]),
-                    (true, true) => out.then([Literal(VALUE), Literal(b"\x40")]),
+                    (true, true) => out.then([Literal(VALUE), Literal(NULL)]),
                 }
             }
             Part::MapBody => {

@@ -1,6 +1,6 @@
 //! One pass over a body: decompresses it, and converts it with a stack of the parts that are still to come.
 
-use super::{CHUNK_BYTES, amqp10, openwire};
+use super::{CHUNK_BYTES, amqp10, artemis, from_core, openwire};
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_openwire::{self as wire, Inflater, MAX_DEPTH, Text};
@@ -13,6 +13,8 @@ const MAX_LENGTH: u64 = 2000 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coding {
     Copy,
+    /// As `Copy`, for bytes that must be UTF-8.
+    CheckedCopy,
     /// To standard UTF-8.
     Standard,
     /// To Java's modified UTF-8.
@@ -21,6 +23,8 @@ pub(super) enum Coding {
     CheckedModified,
     /// To UTF-16 with the low byte first.
     Utf16,
+    /// From that to UTF-8. An unpaired surrogate fails.
+    FromUtf16,
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +44,8 @@ pub(super) enum Part {
     Run(Option<u64>, Coding),
     OpenWire(openwire::Part),
     Amqp10(amqp10::Part),
+    FromCore(from_core::Part),
+    ToCore(artemis::Part),
 }
 
 /// What the parts write to.
@@ -58,7 +64,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    fn position(&self) -> u64 {
+    pub(super) fn position(&self) -> u64 {
         self.taken + self.bytes.len() as u64
     }
 
@@ -96,6 +102,8 @@ impl Writer {
             Part::Run(left, coding) => self.run(left, self.coding.unwrap_or(coding), input, is_end)?,
             Part::OpenWire(part) => part.step(input, self)?,
             Part::Amqp10(part) => part.step(input, self)?,
+            Part::FromCore(part) => part.step(input, self)?,
+            Part::ToCore(part) => part.step(input, self)?,
         }
         // Each level of nesting leaves at most two parts on the stack.
         if self.stack.len() > 2 * usize::from(MAX_DEPTH) + 4 { Err(wire::Error::TooDeep.into()) } else { Ok(()) }
@@ -107,17 +115,28 @@ impl Writer {
             Some(_) if is_end => return Err(truncated()),
             None if is_end => input.len(),
             _ => {
-                let length = if coding == Coding::Copy { input.len() } else { whole_characters(input) };
+                let length = match coding {
+                    Coding::Copy => input.len(),
+                    Coding::FromUtf16 => whole_utf16_characters(input),
+                    _ => whole_characters(input),
+                };
                 self.stack.push(Part::Run(left.map(|left| left - length as u64), coding));
                 length
             }
         };
         let piece = take(input, length)?;
         match coding {
-            Coding::Copy => self.bytes.extend_from_slice(piece),
+            Coding::CheckedCopy | Coding::CheckedModified if str::from_utf8(piece).is_err() => {
+                return Err(wire::Error::InvalidText.into());
+            }
+            Coding::Copy | Coding::CheckedCopy => self.bytes.extend_from_slice(piece),
+            Coding::FromUtf16 => {
+                if !packhorse_artemis::Text::from_units(piece).is_some_and(|text| text.append_to(&mut self.bytes)) {
+                    return Err(from_core::inexact());
+                }
+            }
             Coding::Utf16 => packhorse_artemis::Text::encode(&Text::from_bytes(piece)?.to_str(), &mut self.bytes),
             Coding::Standard => self.bytes.extend_from_slice(Text::from_bytes(piece)?.to_str().as_bytes()),
-            Coding::CheckedModified if str::from_utf8(piece).is_err() => return Err(wire::Error::InvalidText.into()),
             Coding::Modified | Coding::CheckedModified => Text::from_bytes(piece)?.encode_modified(&mut self.bytes),
         }
         Ok(())
@@ -132,6 +151,8 @@ pub(super) struct Pass {
     has_backlog: bool,
     /// Input that no part has taken yet.
     input: Vec<u8>,
+    /// All input so far, after decompression.
+    input_bytes: u64,
     is_measuring: bool,
     writer: Writer,
 }
@@ -143,7 +164,7 @@ impl Pass {
         let mut writer = Writer { lengths: lengths.unwrap_or_default(), ..Writer::default() };
         writer.then(parts.to_vec());
         let inflater = is_compressed.then(Default::default);
-        Pass { inflater, has_backlog: false, input: Vec::new(), is_measuring, writer }
+        Pass { inflater, has_backlog: false, input: Vec::new(), input_bytes: 0, is_measuring, writer }
     }
 
     pub(super) fn has_backlog(&self) -> bool {
@@ -152,6 +173,10 @@ impl Pass {
 
     pub(super) fn is_done(&self) -> bool {
         self.writer.stack.is_empty()
+    }
+
+    pub(super) fn input_bytes(&self) -> u64 {
+        self.input_bytes
     }
 
     pub(super) fn written(&self) -> u64 {
@@ -164,7 +189,10 @@ impl Pass {
 
     /// Returns the output for the next stored bytes. `chunk` is empty while there is a backlog.
     pub(super) fn push(&mut self, chunk: Bytes, is_last: bool) -> Result<Vec<u8>, Error> {
+        let before = self.input.len();
         let is_end = self.feed(chunk, is_last)?;
+        self.input_bytes += (self.input.len() - before) as u64;
+
         let mut input = &self.input[..];
         while let Some(part) = self.writer.stack.pop_if(|_| is_end || input.len() >= WINDOW_BYTES) {
             self.writer.step(part, &mut input, is_end)?;
@@ -198,6 +226,13 @@ impl Pass {
 fn whole_characters(text: &[u8]) -> usize {
     let end = (text.len() - 4..text.len()).rfind(|&at| !matches!(text[at], 0x80..0xc0)).unwrap_or(text.len());
     if matches!(text[end - 3..end], [0xed, 0xa0..0xb0, _]) { end - 3 } else { end }
+}
+
+/// As [`whole_characters`], for UTF-16 with the low byte first.
+fn whole_utf16_characters(text: &[u8]) -> usize {
+    let end = text.len() / 2 * 2;
+    let ends_in_high_surrogate = matches!(text[end - 1], 0xd8..0xdc);
+    if ends_in_high_surrogate { end - 2 } else { end }
 }
 
 pub(super) fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8], Error> {

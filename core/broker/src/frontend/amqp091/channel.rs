@@ -201,15 +201,25 @@ impl Channel {
         link: LinkRef,
         answer: Answer,
     ) -> Result<(), Stop> {
-        if self.publisher.relay.as_ref().is_some_and(|relay| relay.producer_state().link == link) {
+        if self.publisher.has_link(link) {
             return self.publisher.handle(broker, shared, answer);
         }
         self.consumers.handle(broker, shared, link, answer)
     }
 
+    /// Lets a link write that has waited for the output.
+    pub(super) fn take_turn(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, link: LinkRef) {
+        if self.publisher.has_link(link) {
+            self.publisher.continue_return(broker, shared);
+        } else {
+            self.consumers.take_turn(broker, shared, link);
+        }
+    }
+
     pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, reason: CloseReason) {
         if std::mem::replace(&mut self.state, State::Closing) == State::Open {
-            shared.wait.take_if(|wait| [Wait::Backlog(self.id), Wait::Transaction(self.id)].contains(wait));
+            let own_waits = [Wait::Backlog(self.id), Wait::Transaction(self.id), Wait::Return(self.id)];
+            shared.wait.take_if(|wait| own_waits.contains(wait));
             self.publisher.shut(broker, shared);
             self.consumers.shut(broker, shared, reason);
             if self.is_transacted {

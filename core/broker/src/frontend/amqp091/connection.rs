@@ -77,7 +77,9 @@ impl Connection {
             unread.advance(unread.len() - left);
             self.unread = unread;
         }
-        if self.shared.session.peer.is_lost && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Login)) {
+        if self.shared.session.peer.is_lost
+            && matches!(self.shared.wait, None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login))
+        {
             self.shut(broker, CloseReason::Lost);
         }
     }
@@ -338,7 +340,7 @@ impl Connection {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
             let Some(link) = first.take().or_else(|| shared.turns.pop_front_if(|_| may_write)) else { break };
             if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
-                channel.consumers.take_turn(broker, shared, link);
+                channel.take_turn(broker, shared, link);
             }
         }
     }
@@ -348,7 +350,7 @@ impl Connection {
             self.shared.excess_bytes = 0;
         }
         self.take_turns(broker);
-        let buffered_bytes = self.channels.values().map(|channel| channel.publisher.buffered_bytes()).sum();
+        let buffered_bytes: usize = self.channels.values().map(|channel| channel.publisher.buffered_bytes()).sum();
         let limit = crate::content::MAX_WHOLE_BYTES as usize;
         if buffered_bytes > limit {
             self.fail(
@@ -380,7 +382,6 @@ impl Connection {
         let next_turn = (shared.wait == Some(Wait::NextTurn)).then(|| broker.env().mono_ms + 1);
         let turn = Turn {
             has_output: !shared.output.fill().is_empty,
-            buffered_bytes,
             pause: by_peer.or((self.unread.len() > MAX_STALLED_BYTES).then_some(Pause::Broker)),
             deadline_ms: if let Phase::Closing(at_ms) = self.phase {
                 Some(at_ms)

@@ -9,6 +9,7 @@ mod consumers;
 mod declare;
 mod login;
 mod publisher;
+mod returns;
 mod shared;
 mod subscriber;
 

@@ -1,19 +1,21 @@
 //! A channel's messages on their way in, with their returns and confirms.
 
+use super::returns::LargeReturn;
 use super::shared::{Shared, Wait};
 use super::{FRAME_ERROR, NO_ROUTE, PRECONDITION_FAILED, Stop, UNEXPECTED_FRAME, refuse};
 use crate::content::amqp091::{DIRECT_REPLY_TO, Envelope, Incoming};
 use crate::content::stomp::Arrival;
+use crate::content::stream::CHUNK_BYTES;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published};
-use crate::mail::{Answer, CloseReason, Pacing, Payload, TxnHandle};
-use crate::session::{Body, Link, Message};
+use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spool};
+use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle};
+use crate::session::{Body, Link, Message, Upload};
+use bytes::Bytes;
 use packhorse_amqp091::{Frame, Method, Properties};
 use packhorse_model::{Identity, QueueName, split_host};
 
 /// The ids of `basic.publish`.
 pub(super) const PUBLISH: (u16, u16) = (60, 40);
-/// A body is buffered until it is complete, because it may have to return.
 const MAX_BODY_BYTES: u64 = 128 << 20;
 /// After copies of this size, a connection lets the store take the turn's batch.
 const TURN_BYTES: usize = 8 << 20;
@@ -26,7 +28,11 @@ const MAX_DEFERRED_BYTES: usize = 256 << 10;
 enum Fate {
     /// So many queues get it.
     Stored(usize),
+    /// It is large, and streams into the files of its queues.
+    Uploaded,
     Returned,
+    /// It is large, and returns when it is complete.
+    Spooled(Box<Spool>),
     Dropped,
     Refused(Box<Error>),
 }
@@ -45,15 +51,23 @@ enum Expects {
     },
 }
 
+/// A message that counts as published once it has returned.
+struct Returning {
+    frames: LargeReturn,
+    arrival: Arrival,
+    txn: Option<TxnHandle>,
+}
+
 #[derive(Default)]
 pub(super) struct Publisher {
     channel: u16,
     pub(super) relay: Option<Box<Producer>>,
     pub(super) confirms: bool,
     expects: Expects,
+    returning: Option<Box<Returning>>,
     exchange: String,
     key: String,
-    /// The stored form of the arriving message, or the frames of its return.
+    /// The stored form of the arriving message as far as it is not in a file, or the frames of its return.
     content: Vec<u8>,
     /// The frames of the returns that wait for the commit.
     deferred_returns: Vec<u8>,
@@ -79,12 +93,19 @@ impl Publisher {
         matches!(self.expects, Expects::Method)
     }
 
+    pub(super) fn has_link(&self, link: LinkRef) -> bool {
+        self.relay.as_ref().is_some_and(|relay| relay.producer_state().link == link)
+    }
+
     pub(super) fn owes_confirms(&self) -> bool {
         self.answered < self.published
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.content.len()
+        match &self.expects {
+            Expects::Body { fate: Fate::Spooled(body), .. } => self.content.len() + body.buffered_bytes(),
+            _ => self.content.len(),
+        }
     }
 
     pub(super) fn shrink(&mut self) {
@@ -158,6 +179,18 @@ impl Publisher {
                 *missing -= part.len();
                 match fate {
                     Fate::Stored(_) => self.content.extend_from_slice(part),
+                    Fate::Uploaded => {
+                        self.content.extend_from_slice(part);
+                        if *missing == 0 || self.content.len() as u64 >= CHUNK_BYTES {
+                            let relay = self.relay.as_mut().expect("the message has begun");
+                            let chunk = Upload::Append(Bytes::copy_from_slice(&self.content));
+                            self.content.clear();
+                            if let Err(error) = shared.session.upload(broker, relay, chunk) {
+                                *fate = Fate::Refused(error.into());
+                            }
+                        }
+                    }
+                    Fate::Spooled(body) => body.append(broker, shared.session.peer.origin, part),
                     Fate::Returned => Frame::encode_body(part, shared.frame_bytes, self.channel, &mut self.content),
                     Fate::Dropped | Fate::Refused(_) => {}
                 }
@@ -217,6 +250,13 @@ impl Publisher {
             Frame::Method(method).encode(self.channel, &mut self.content);
             Frame::Header(length.into(), properties).encode(self.channel, &mut self.content);
         }
+
+        let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;
+        let fate = match fate {
+            Fate::Stored(_) if is_large => Fate::Uploaded,
+            Fate::Returned if is_large => Fate::Spooled(Box::default()),
+            fate => fate,
+        };
         Ok(Expects::Body { arrival, missing: length as usize, fate })
     }
 
@@ -228,18 +268,19 @@ impl Publisher {
         fate: Fate,
         txn: Option<TxnHandle>,
     ) -> Result<(), Stop> {
+        if let Fate::Spooled(body) = fate {
+            return self.begin_return(broker, shared, arrival, *body, txn);
+        }
+
         self.published += u64::from(self.confirms);
         let (confirm, relay) =
             (self.confirms.then_some(self.published), self.relay.as_mut().expect("the message has begun"));
         let body = match fate {
             Fate::Stored(copies) => {
                 shared.copied_bytes += copies * self.content.len();
-                Ok(if self.content.len() > LARGE_FROM_BYTES {
-                    Body::Large(&[], std::mem::take(&mut self.content).into())
-                } else {
-                    Body::Small(Payload::Slice(&self.content))
-                })
+                Ok(Body::Small(Payload::Slice(&self.content)))
             }
+            Fate::Uploaded => Ok(Body::Uploaded),
             Fate::Returned => {
                 self.deferred_returns.append(&mut self.content);
                 if txn.is_none() || self.deferred_returns.len() > MAX_DEFERRED_BYTES {
@@ -247,7 +288,7 @@ impl Publisher {
                 }
                 Ok(Body::Small(Payload::Slice(&[])))
             }
-            Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
+            Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
             Fate::Refused(error) => Err(*error),
         };
         let identity = arrival.duplicate_id.filter(|_| broker.env().config.duplicate_ids.max > 0).map(Identity::Id);
@@ -272,10 +313,60 @@ impl Publisher {
         Ok(())
     }
 
+    /// Holds back the connection's input until a large message has returned, which must precede its confirm.
+    #[cold]
+    fn begin_return(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        arrival: Arrival,
+        mut body: Spool,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        let length = body.length();
+        let reader = body.open_reader(broker);
+        body.clear(broker);
+        let reader = match reader {
+            Ok(reader) => reader,
+            Err(error) => return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn),
+        };
+
+        // Returns keep their order.
+        write_returns(shared, std::mem::take(&mut self.deferred_returns));
+
+        let link = self.relay.as_ref().expect("the message has begun").producer_state().link;
+        let frames = LargeReturn::new(link, std::mem::take(&mut self.content), reader, length);
+        self.returning = Some(Box::new(Returning { frames, arrival, txn }));
+        shared.turns.push_back(link);
+        shared.wait = Some(Wait::Return(self.channel));
+        Ok(())
+    }
+
+    pub(super) fn continue_return(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some(returning) = &mut self.returning {
+            returning.frames.take_turn(broker, shared);
+        }
+    }
+
+    fn on_return_read(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        chunk: Option<Bytes>,
+    ) -> Result<(), Stop> {
+        let has_ended = self.returning.as_mut().is_some_and(|returning| returning.frames.on_read(shared, chunk));
+        if has_ended && let Some(returning) = self.returning.take() {
+            returning.frames.close(broker, shared);
+            return self.finish(broker, shared, returning.arrival, Fate::Dropped, returning.txn);
+        }
+        Ok(())
+    }
+
     pub(super) fn handle(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, answer: Answer) -> Result<(), Stop> {
         match answer {
             Answer::Confirmed { first, last } => self.confirm(shared, first, last),
             Answer::Rejected { tag, error } => self.on_refused(broker, shared, Some(tag), &error),
+            Answer::Producer(ProducerSignal::SpoolRead(chunk)) => return self.on_return_read(broker, shared, chunk),
             Answer::Producer(signal) if let Some(relay) = &mut self.relay => {
                 for resumed in shared.session.on_signal(broker, relay, signal, 0).0 {
                     shared.wait.take_if(|wait| *wait == Wait::Backlog(self.channel));
@@ -316,9 +407,15 @@ impl Publisher {
     }
 
     pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        std::mem::take(self)
-            .relay
-            .into_iter()
-            .for_each(|relay| shared.end_link(broker, Link::Producer(relay), CloseReason::Lost));
+        let Publisher { relay, expects, returning, .. } = std::mem::take(self);
+        if let Expects::Body { fate: Fate::Spooled(mut body), .. } = expects {
+            body.clear(broker);
+        }
+        if let Some(returning) = returning {
+            returning.frames.close(broker, shared);
+        }
+        if let Some(relay) = relay {
+            shared.end_link(broker, Link::Producer(relay), CloseReason::Lost);
+        }
     }
 }

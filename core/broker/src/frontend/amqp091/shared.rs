@@ -24,6 +24,8 @@ pub(super) enum Wait {
     /// A message of this channel has not reached its queue.
     Backlog(u16),
     Transaction(u16),
+    /// A large message of this channel is on its way back.
+    Return(u16),
     /// The end of the large message that is being sent.
     Streaming,
     /// A later turn, because this one has made enough copies.
@@ -41,7 +43,7 @@ pub(crate) struct Shared {
     pub(super) failure: Option<Stop>,
     /// Queues may not have seen all of the client's messages and acknowledgements.
     pub(super) is_dirty: bool,
-    /// The subscriber whose large message is being sent, and those that wait for the output.
+    /// The link whose large message is being sent, and those that wait for the output.
     pub(super) streaming: Option<LinkRef>,
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,

@@ -123,12 +123,12 @@ impl Channel {
             }
             Packet::SendLarge { ref header } => {
                 self.sender.open_relay(broker, shared, id, header)?;
-                self.sender.begin_large(header);
+                self.sender.begin_large(broker, header);
             }
-            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => self.sender.add_chunk(broker, bytes),
+            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => self.sender.add_chunk(broker, self.link, bytes),
             Packet::SendChunk { bytes, .. } => {
                 let txn = self.transactor(broker, shared, names).for_send()?;
-                self.sender.add_chunk(broker, bytes);
+                self.sender.add_chunk(broker, self.link, bytes);
                 return self.sender.send_large(broker, shared, names, Sending { confirm, txn });
             }
             Packet::Acknowledge { consumer, id, responds } | Packet::AcknowledgeOne { consumer, id, responds } => {
@@ -335,7 +335,7 @@ impl Channel {
             | Packet::AcknowledgeOne { .. }
             | Packet::Commit { .. } => self.work.fail(broker, shared, error),
             Packet::SendLarge { .. } | Packet::SendChunk { .. } => {
-                self.sender.drop_large();
+                self.sender.drop_large(broker);
                 self.work.fail(broker, shared, error);
             }
             Packet::CloseConsumer { consumer } => self.end_consumer(broker, shared, names, *consumer, error),
@@ -404,6 +404,7 @@ impl Channel {
                         Published::Staged(..) => confirm.into_iter().for_each(|tag| self.replies.answer(shared, tag)),
                         Published::Refused(error) => {
                             shared.warn(broker, &error);
+                            self.work.fail(broker, shared, &error);
                             confirm.into_iter().for_each(|tag| self.replies.answer_with(shared, tag, refusal(&error)));
                         }
                     }
@@ -429,6 +430,7 @@ impl Channel {
         while let Some(&id) = self.consumers.all.keys().next() {
             self.consumers.discard(broker, shared, names, id, reason);
         }
+        self.sender.drop_large(broker);
         if let Some(relay) = std::mem::take(&mut self.sender).relay {
             shared.end_link(broker, Link::Producer(relay), reason);
         }

@@ -4,7 +4,7 @@ use super::channel::Channel;
 use super::destinations::Destinations;
 use super::login::Login;
 use super::replies::Reply;
-use super::sender::{Grants, max_encoded_bytes};
+use super::sender::{Grants, append_body};
 use super::shared::{Shared, Wait, exception, refusal};
 use super::{Stop, refuse};
 use crate::error::{Error, ErrorKind};
@@ -12,13 +12,15 @@ use crate::frontend::Closing;
 use crate::io::Level;
 use crate::links::{Broker, Event, LARGE_FROM_BYTES};
 use crate::mail::{Answer, CloseReason};
-use crate::session::{KEPT_BYTES, Link, Notice, Output, Pause, Session, Status, Turn};
+use crate::session::{KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SplitFrame, Status, Turn};
 use bytes::{Buf, BytesMut};
-use packhorse_artemis::{CONTROL_CHANNEL, Frame, HANDSHAKE, PING_CHANNEL, Packet, UNCORRELATED, VERSION};
+use packhorse_artemis::{CONTROL_CHANNEL, Frame, HANDSHAKE, PING_CHANNEL, Packet, SendStart, UNCORRELATED, VERSION};
 use packhorse_model::SortedMap;
 
 /// The limit for a packet before the login. The longest token fits as UTF-16.
 const MAX_LOGIN_BYTES: usize = 72 << 10;
+/// The limit after the login. A larger body is taken out of its packet.
+const MAX_PACKET_BYTES: usize = LARGE_FROM_BYTES + MAX_FIELDS_BYTES;
 /// The socket is not read while this much input waits behind a packet.
 const MAX_STALLED_BYTES: usize = 64 << 10;
 /// Nor while waiting responses take this much memory.
@@ -33,6 +35,12 @@ enum Phase {
     Closed,
 }
 
+/// A packet with a large body or chunk, which goes to a spool as it arrives.
+struct SplitPacket {
+    start: SendStart,
+    frame: SplitFrame,
+}
+
 pub(crate) struct Connection {
     pub(crate) shared: Shared,
     pub(super) channels: SortedMap<u32, Box<Channel>>,
@@ -40,6 +48,8 @@ pub(crate) struct Connection {
     phase: Phase,
     /// An incomplete packet, or the one that waits and all behind it.
     unread: BytesMut,
+    /// It precedes `unread`.
+    split: Option<Box<SplitPacket>>,
     login: Login,
     grants: Grants,
 }
@@ -52,6 +62,7 @@ impl Connection {
             names: Destinations::default(),
             phase: Phase::Handshake,
             unread: BytesMut::new(),
+            split: None,
             login: Login::new(is_encrypted),
             grants: Grants::default(),
         }
@@ -94,21 +105,78 @@ impl Connection {
                 "the client's first bytes are those of no protocol that this port serves",
             );
         }
-        while self.phase == Phase::Open && self.shared.wait.is_none() && used < input.len() {
-            let is_known = self.shared.session.peer.is_authenticated;
-            match Frame::decode(
-                &input[used..],
-                if is_known { max_encoded_bytes(broker) + LARGE_FROM_BYTES } else { MAX_LOGIN_BYTES },
-            ) {
-                Ok(Some(frame)) if self.run_frame(broker, &frame) => {
-                    used += frame.size;
-                    self.shared.drop_opened(broker);
-                }
-                Ok(_) => break,
+
+        let mut rest = &input[used..];
+        while self.phase == Phase::Open && self.shared.wait.is_none() {
+            match self.run_next(broker, &mut rest) {
+                Ok(true) => self.shared.drop_opened(broker),
+                Ok(false) => break,
                 Err(error) => self.fail(broker, CloseReason::Failed, &format!("invalid Core data: {error}")),
             }
         }
-        if self.is_closing() { input.len() } else { used }
+        if self.is_closing() { input.len() } else { input.len() - rest.len() }
+    }
+
+    /// Advances the next packet. Returns false if it needs more input, or must run again.
+    fn run_next(&mut self, broker: &mut Broker<'_>, input: &mut &[u8]) -> Result<bool, packhorse_artemis::Error> {
+        if let Some(split) = self.split.take() {
+            return self.continue_split(broker, split, input);
+        }
+
+        let mut limit = MAX_LOGIN_BYTES;
+        if self.shared.session.peer.is_authenticated {
+            limit = MAX_PACKET_BYTES;
+            // Only the start of a packet tells which limit applies to it.
+            if SendStart::is_incomplete(input) {
+                return Ok(false);
+            }
+            if let Some(start) = SendStart::decode(input)
+                && start.body_length > LARGE_FROM_BYTES
+                && start.fields_length <= MAX_FIELDS_BYTES
+            {
+                let frame = SplitFrame::new(&input[..SendStart::BYTES], start.body_length);
+                *input = &input[SendStart::BYTES..];
+                return self.continue_split(broker, Box::new(SplitPacket { start, frame }), input);
+            }
+        }
+
+        let Some(frame) = Frame::decode(input, limit)? else { return Ok(false) };
+        let has_run = self.run_frame(broker, &frame);
+        if has_run {
+            *input = &input[frame.size..];
+        }
+        Ok(has_run)
+    }
+
+    /// As [`Connection::run_next`]. Keeps an unfinished `split`.
+    fn continue_split(
+        &mut self,
+        broker: &mut Broker<'_>,
+        mut split: Box<SplitPacket>,
+        input: &mut &[u8],
+    ) -> Result<bool, packhorse_artemis::Error> {
+        let body = split.frame.push(input);
+        let origin = self.shared.session.peer.origin;
+        if !split.start.is_chunk {
+            append_body(broker, origin, &mut self.shared.split_body, body);
+        } else if let Some(channel) = u32::try_from(split.start.channel).ok().and_then(|id| self.channels.get_mut(&id))
+        {
+            channel.sender.add_chunk(broker, origin, body);
+        }
+
+        let mut has_run = false;
+        if let Some(bytes) = split.frame.complete()
+            && let Some(mut frame) = Frame::decode(bytes, MAX_PACKET_BYTES)?
+        {
+            frame.size += split.start.body_length;
+            has_run = self.run_frame(broker, &frame);
+        }
+        if has_run {
+            self.shared.split_body.clear(broker);
+        } else {
+            self.split = Some(split);
+        }
+        Ok(has_run)
     }
 
     /// Returns false if the packet must run again.
@@ -364,7 +432,6 @@ impl Connection {
         }
         let turn = Turn {
             has_output: !self.shared.output.fill().is_empty,
-            buffered_bytes,
             pause: by_peer.or(is_stalled.then_some(Pause::Broker)),
             deadline_ms: if let Some(Wait::Until(at_ms)) = self.shared.wait { Some(at_ms) } else { None },
             is_finished: self.phase == Phase::Closed || self.phase == Phase::Draining && reply_bytes == 0,
@@ -374,6 +441,7 @@ impl Connection {
 
     pub(crate) fn shrink(&mut self) {
         (self.shared.buffers, self.shared.content) = Default::default();
+        self.shared.split_body.shrink();
         if self.unread.is_empty() {
             self.unread = BytesMut::new();
         }

@@ -4,36 +4,89 @@ use super::destinations::{Destinations, prefix};
 use super::replies::Reply;
 use super::shared::{Shared, Wait};
 use super::{Stop, refuse};
-use crate::content::artemis::Incoming;
+use crate::content::artemis::{Buffers, Incoming};
 use crate::content::stomp::{Arrival, Target};
+use crate::content::stream::{CoreLimits, Importer};
 use crate::content::{MAX_WHOLE_BYTES, stored_user_id};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published};
-use crate::mail::{LinkRef, OnDuplicate, Pacing, Payload, Receipt, TxnHandle};
+use crate::links::{Broker, LinkSpec, Producer, Published, Spool, SpoolReader};
+use crate::mail::{LinkRef, OnDuplicate, Pacing, Receipt, TxnHandle};
 use crate::session::{self, Body, KEPT_BYTES, Link};
 use bytes::Bytes;
 use packhorse_artemis::{Header, MULTICAST, Message, Packet, Text, Value, Wire, property};
 use packhorse_model::{Identity, SortedMap};
 
 /// Returns the limit for a message as the client encodes it, which takes two bytes for each letter.
-pub(super) fn max_encoded_bytes(broker: &Broker<'_>) -> usize {
-    broker.env().config.max_message_bytes.saturating_mul(2).min(MAX_WHOLE_BYTES) as usize
+fn max_encoded_bytes(broker: &Broker<'_>) -> u64 {
+    broker.env().config.max_message_bytes.saturating_mul(2).min(MAX_WHOLE_BYTES)
+}
+
+/// Adds to a body, which is only counted once it exceeds the limit. `link` is any address of the connection.
+pub(super) fn append_body(broker: &mut Broker<'_>, link: LinkRef, body: &mut Spool, bytes: &[u8]) {
+    let limit = max_encoded_bytes(broker);
+    let length = body.length() + bytes.len() as u64;
+    if length > limit {
+        let rule = "twice limits.max_message_bytes, and at most 256 MiB";
+        let text = format!("a Core message must have at most {limit} bytes ({rule}), got {length}");
+        body.refuse(broker, Error::new(ErrorKind::Invalid, text));
+    }
+    body.append(broker, link, bytes);
+}
+
+/// A message that arrives in chunks.
+struct LargeMessage {
+    /// In its wire form.
+    header: Vec<u8>,
+    body: Spool,
+}
+
+/// The body of a complete message.
+enum SentBody<'a> {
+    Memory(&'a [u8]),
+    Spooled(&'a mut Spool),
+}
+
+impl SentBody<'_> {
+    /// As [`Incoming::encode`]. For a large body, `out` gets only the fields, and there is an importer.
+    #[inline]
+    fn encode(
+        &self,
+        incoming: &Incoming<'_>,
+        buffers: &mut Buffers,
+        out: &mut Vec<u8>,
+    ) -> Result<(Arrival, usize, Option<Box<Importer>>), Error> {
+        let length = match self {
+            SentBody::Memory(bytes) => match incoming.encode(bytes, buffers, out)? {
+                Some((arrival, start)) => return Ok((arrival, start, None)),
+                None => bytes.len() as u64,
+            },
+            SentBody::Spooled(spool) => spool.length(),
+        };
+
+        let (arrival, start, importer) = incoming.import(length, buffers, out)?;
+        Ok((arrival, start, Some(Box::new(importer))))
+    }
+
+    fn open_reader(self, broker: &mut Broker<'_>) -> Result<SpoolReader, Error> {
+        match self {
+            SentBody::Memory(bytes) => Ok(SpoolReader::Memory(Bytes::copy_from_slice(bytes))),
+            SentBody::Spooled(spool) => spool.open_reader(broker),
+        }
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Sender {
     /// Carries the messages of all producers of the channel.
     pub(super) relay: Option<Box<Producer>>,
-    /// The header and the chunks of a large message. It is empty once that exceeds the limit.
-    large: Vec<u8>,
-    large_bytes: usize,
+    large: Option<Box<LargeMessage>>,
     address: Vec<u8>,
     target: String,
 }
 
 impl Sender {
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.large.len()
+        self.large.as_ref().map_or(0, |large| large.header.len() + large.body.buffered_bytes())
     }
 
     /// The relay takes the id by which the client's `noLocal` subscriptions know their connection.
@@ -62,21 +115,23 @@ impl Sender {
     }
 
     /// An unfinished message is dropped: its stream has failed in the client.
-    pub(super) fn begin_large(&mut self, header: &Header<'_>) {
-        self.drop_large();
-        header.put(&mut self.large);
+    pub(super) fn begin_large(&mut self, broker: &mut Broker<'_>, header: &Header<'_>) {
+        self.drop_large(broker);
+
+        let mut encoded = Vec::new();
+        header.put(&mut encoded);
+        self.large = Some(Box::new(LargeMessage { header: encoded, body: Spool::default() }));
     }
 
-    pub(super) fn drop_large(&mut self) {
-        (self.large, self.large_bytes) = (Vec::new(), 0);
+    pub(super) fn drop_large(&mut self, broker: &mut Broker<'_>) {
+        if let Some(mut large) = self.large.take() {
+            large.body.clear(broker);
+        }
     }
 
-    pub(super) fn add_chunk(&mut self, broker: &Broker<'_>, bytes: &[u8]) {
-        self.large_bytes += bytes.len();
-        if self.large.is_empty() || self.large_bytes > max_encoded_bytes(broker) {
-            self.large = Vec::new();
-        } else {
-            self.large.extend_from_slice(bytes);
+    pub(super) fn add_chunk(&mut self, broker: &mut Broker<'_>, link: LinkRef, bytes: &[u8]) {
+        if let Some(large) = &mut self.large {
+            append_body(broker, link, &mut large.body, bytes);
         }
     }
 
@@ -87,20 +142,19 @@ impl Sender {
         names: &Destinations,
         how: Sending,
     ) -> Result<Reply, Stop> {
-        let (large, length, limit) =
-            (std::mem::take(&mut self.large), std::mem::take(&mut self.large_bytes), max_encoded_bytes(broker));
-        let mut body = &large[..];
-        match Header::get(&mut body) {
-            Ok(header) => self.send_whole(broker, shared, names, &Message { body, header }, how),
-            Err(_) if length > limit => {
-                let rule = "twice limits.max_message_bytes, and at most 256 MiB";
-                refuse(
-                    ErrorKind::Invalid,
-                    format!("a Core message must have at most {limit} bytes ({rule}), got {length}"),
-                )
-            }
-            Err(_) => refuse(ErrorKind::Invalid, "the first part of the large message is missing or was refused"),
-        }
+        let Some(large) = self.large.take() else {
+            return refuse(ErrorKind::Invalid, "the first part of the large message is missing or was refused");
+        };
+        let LargeMessage { header, mut body } = *large;
+        let header = Header::get(&mut &header[..]).expect("the header was encoded here");
+
+        let sent = match body.in_memory() {
+            Some(bytes) => SentBody::Memory(bytes),
+            None => SentBody::Spooled(&mut body),
+        };
+        let result = self.send(broker, shared, names, &header, sent, how);
+        body.clear(broker);
+        result
     }
 
     pub(super) fn send_whole(
@@ -109,37 +163,53 @@ impl Sender {
         shared: &mut Shared,
         names: &Destinations,
         Message { header, body }: &Message<'_>,
+        how: Sending,
+    ) -> Result<Reply, Stop> {
+        if shared.split_body.length() == 0 {
+            return self.send(broker, shared, names, header, SentBody::Memory(body), how);
+        }
+
+        let mut body = std::mem::take(&mut shared.split_body);
+        let result = self.send(broker, shared, names, header, SentBody::Spooled(&mut body), how);
+        shared.split_body = body;
+        result
+    }
+
+    fn send(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+        header: &Header<'_>,
+        sent: SentBody<'_>,
         Sending { confirm, txn }: Sending,
     ) -> Result<Reply, Stop> {
         let routing = header.properties.find(property::ROUTING_TYPE).and_then(Value::as_integer);
         let address = header.address.unwrap_or_default().read(&mut self.address);
         let is_topic =
             names.route(broker, shared, address, routing.map(|it| it == i64::from(MULTICAST)), &mut self.target)?;
-        let (env, max_body_bytes) = (broker.env(), max_encoded_bytes(broker));
+
+        let env = broker.env();
+        let limits = CoreLimits { body_bytes: max_encoded_bytes(broker), stored_bytes: env.config.max_message_bytes };
         let to = Target { name: &self.target[prefix(is_topic).len()..], is_topic };
         let user = shared.session.peer.user.user().filter(|_| env.populates_user_id).map(|name| &**name);
         let incoming =
-            Incoming { header, to, user, home: env.id, max_body_bytes, broker_ms: env.broker_ms, wall_ms: env.wall_ms };
+            Incoming { header, to, user, home: env.id, limits, broker_ms: env.broker_ms, wall_ms: env.wall_ms };
         let mut buffer = std::mem::take(&mut shared.content);
-        let (Arrival { head, duplicate_id }, start) =
-            incoming.encode(body, &mut shared.buffers, &mut buffer).map_err(Error::from)?;
-        let (length, limit) = ((buffer.len() - start) as u64, env.config.max_message_bytes);
-        if length > limit {
-            return refuse(
-                ErrorKind::Invalid,
-                format!("a message must have at most {limit} bytes (limits.max_message_bytes), got {length}"),
-            );
-        }
+        let (Arrival { head, duplicate_id }, start, importer) =
+            sent.encode(&incoming, &mut shared.buffers, &mut buffer)?;
+        let content = &buffer[start..];
+
         let identity = duplicate_id.filter(|_| env.config.duplicate_ids.max > 0).map(Identity::Id);
         let relay = self.relay.as_mut().expect("the relay opens before the first message");
         broker.check_message(relay, Some((&self.target, Some(false))), || {
-            stored_user_id(&head, &buffer[start..], length)
+            stored_user_id(&head, content, content.len() as u64)
         })?;
-        let body = if length <= LARGE_FROM_BYTES as u64 {
-            Body::Small(Payload::Slice(&buffer[start..]))
-        } else {
-            Body::Large(&[], Bytes::from(std::mem::take(&mut buffer)).slice(start..))
+        let body = match importer {
+            Some(importer) => Body::Spooled(sent.open_reader(broker)?, importer),
+            None => Body::whole(content),
         };
+
         let pacing = if confirm.is_some() || txn.is_some() { Pacing::Windowed } else { Pacing::Unrefusable };
         let result =
             shared.session.publish(broker, relay, session::Message { head, body, confirm, identity, txn, pacing });

@@ -4,7 +4,7 @@ use super::{Stop, exception_type, refuse};
 use crate::content::artemis::Buffers;
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
-use crate::links::{Broker, LinkSpec};
+use crate::links::{Broker, LinkSpec, Spool};
 use crate::mail::{CloseReason, LinkRef};
 use crate::session::{Link, Output, Session};
 use packhorse_artemis::Packet;
@@ -47,6 +47,8 @@ pub(crate) struct Shared {
     pub(super) buffers: Buffers,
     /// Holds a converted message or body.
     pub(super) content: Vec<u8>,
+    /// The body of the running `Send` packet, if that is too large to be in the packet.
+    pub(super) split_body: Spool,
     pub(super) open_links: usize,
     last_link: u32,
     logged: Throttle,
@@ -75,6 +77,7 @@ impl Shared {
             excess_bytes: 0,
             buffers: Buffers::default(),
             content: Vec::new(),
+            split_body: Spool::default(),
             open_links: 0,
             last_link: 0,
             logged: Throttle::default(),

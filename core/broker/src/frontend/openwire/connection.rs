@@ -209,7 +209,6 @@ impl Connection {
         ];
         let turn = Turn {
             has_output: !self.output.buffer.fill().is_empty,
-            buffered_bytes,
             pause: by_broker.or(by_peer),
             deadline_ms: deadlines.into_iter().flatten().min(),
             is_finished: self.phase == Phase::Closed || self.phase == Phase::Closing && is_settled,

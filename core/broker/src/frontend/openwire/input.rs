@@ -4,11 +4,11 @@ use super::Connection;
 use super::connection::Phase;
 use super::consumers::Departure;
 use super::replies::Expects;
-use crate::content::MAX_WHOLE_BYTES;
+use crate::content::{FIELDS_BYTES, MAX_WHOLE_BYTES};
 use crate::error::{Error, ErrorKind};
-use crate::links::Broker;
+use crate::links::{Broker, LARGE_FROM_BYTES, Spool};
 use crate::mail::CloseReason;
-use crate::session::KEPT_BYTES;
+use crate::session::{KEPT_BYTES, MAX_FIELDS_BYTES, SplitFrame};
 use packhorse_openwire::{self as wire, Command, Frame, MessageStart, ObjectId, RemoveInfo, frame_length};
 
 /// The largest frame before a login.
@@ -22,6 +22,9 @@ pub(super) struct Input {
     consumed: usize,
     /// The remaining bytes of an oversized message.
     to_skip: usize,
+    /// A message frame with a large content, until its command has run. The content goes to `spool`.
+    split: Option<SplitFrame>,
+    pub(super) spool: Spool,
     /// The running command has only opened what it needs, and runs again.
     repeats: bool,
     /// The next command would close a consumer whose message is partly written.
@@ -31,6 +34,7 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
+        self.spool.shrink();
     }
 
     pub(super) fn buffered(&self) -> usize {
@@ -84,6 +88,15 @@ impl Connection {
             if self.is_stalled() {
                 return offset;
             }
+            if let Some(split) = self.input.split.take() {
+                let mut rest = &bytes[offset..];
+                self.continue_split(broker, split, &mut rest);
+                offset = bytes.len() - rest.len();
+                if self.input.split.is_some() {
+                    return offset;
+                }
+                continue;
+            }
             match self.run_frame(broker, &bytes[offset..]) {
                 Ok(Some(length)) if !std::mem::take(&mut self.input.repeats) => self.input.to_skip = length,
                 Ok(_) => return offset,
@@ -92,7 +105,26 @@ impl Connection {
         }
     }
 
-    /// Returns the length of the first frame, or `None` if more of it is needed.
+    /// Spools more of a large message, and runs its command when the frame is complete. Keeps an unfinished `split`.
+    fn continue_split(&mut self, broker: &mut Broker<'_>, mut split: SplitFrame, input: &mut &[u8]) {
+        self.input.spool.append(broker, self.session.peer.origin, split.push(input));
+        let Some(frame) = split.complete() else {
+            self.input.split = Some(split);
+            return;
+        };
+
+        match Frame::decode(frame) {
+            Ok(frame) => self.run_command(broker, &frame),
+            Err(error) => self.fail(broker, &violation(error)),
+        }
+        if std::mem::take(&mut self.input.repeats) {
+            self.input.split = Some(split);
+        } else {
+            self.input.spool.clear(broker);
+        }
+    }
+
+    /// Returns how many bytes of the first frame it has taken, or `None` if more of them are needed.
     fn run_frame(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let Some(length) = frame_length(bytes).map_err(violation)? else { return Ok(None) };
         let too_large = |limit| format!("this frame must have at most {limit} bytes, got {length}");
@@ -101,16 +133,26 @@ impl Connection {
         }
         let limit = broker.env().config.max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
         if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
-            match MessageStart::decode(&bytes[..bytes.len().min(length)]) {
+            let arrived = &bytes[..bytes.len().min(length)];
+            match MessageStart::decode(arrived) {
                 Ok(start) if length > limit => {
-                    self.replies.current = expects(start.response_required, start.command_id);
-                    let error = self.refuse_oversized(broker, &start, length, limit);
-                    self.replies.end_command(broker, &mut self.output, Err(error));
+                    let source = if limit as u64 == broker.env().config.max_message_bytes {
+                        "limits.max_message_bytes"
+                    } else {
+                        "the limit for OpenWire"
+                    };
+                    let text = format!("a message must have at most {limit} bytes ({source}), got {length}");
+                    self.refuse_oversized(broker, &start, length, text);
                     return Ok(Some(length));
+                }
+                Ok(start) => {
+                    if let Some(taken) = self.begin_large_message(broker, &start, arrived, length)? {
+                        return Ok(Some(taken));
+                    }
                 }
                 Err(wire::Error::Truncated) if bytes.len() < COMMAND_FRAME_BYTES => {}
                 Err(_) if length > COMMAND_FRAME_BYTES => return Err(violation(too_large(COMMAND_FRAME_BYTES))),
-                _ => {}
+                Err(_) => {}
             }
         }
         let Some(bytes) = bytes.get(..length) else { return Ok(None) };
@@ -119,10 +161,55 @@ impl Connection {
         if self.input.awaits_frame {
             return Ok(None);
         }
+        self.run_command(broker, &frame);
+        Ok(Some(length))
+    }
+
+    /// Splits a message frame with a large content, or refuses one with too many other bytes. Returns how many of its
+    /// `length` bytes that has taken, or `None` if the frame is buffered further.
+    fn begin_large_message(
+        &mut self,
+        broker: &mut Broker<'_>,
+        start: &MessageStart<'_>,
+        arrived: &[u8],
+        length: usize,
+    ) -> Result<Option<usize>, Error> {
+        let content = match MessageStart::locate_content(arrived) {
+            Ok(content) => content.unwrap_or_default(),
+            Err(wire::Error::Truncated) if arrived.len() < MAX_FIELDS_BYTES => return Ok(None),
+            Err(error) => return Err(violation(error)),
+        };
+        if content.end > length {
+            return Err(violation(wire::Error::Truncated));
+        }
+
+        let fields_bytes = length - content.len();
+        if fields_bytes > MAX_FIELDS_BYTES {
+            let text = format!("headers and properties must have at most {FIELDS_BYTES} bytes, got {fields_bytes}");
+            self.refuse_oversized(broker, start, length, text);
+            return Ok(Some(length));
+        }
+        if content.len() <= LARGE_FROM_BYTES {
+            return Ok(None);
+        }
+
+        self.input.split = Some(SplitFrame::new(&arrived[..content.start], content.len()));
+        Ok(Some(content.start))
+    }
+
+    /// Answers a message frame of `length` bytes that is skipped.
+    #[cold]
+    fn refuse_oversized(&mut self, broker: &mut Broker<'_>, start: &MessageStart<'_>, length: usize, text: String) {
+        self.replies.current = expects(start.response_required, start.command_id);
+        self.on_message_skipped(broker, start, length);
+        self.replies.end_command(broker, &mut self.output, Err(Error::new(ErrorKind::Invalid, text)));
+    }
+
+    #[inline]
+    fn run_command(&mut self, broker: &mut Broker<'_>, frame: &Frame<'_>) {
         self.replies.current = expects(frame.response_required, frame.command_id);
         let result = self.execute(broker, &frame.command);
         self.replies.end_command(broker, &mut self.output, result);
-        Ok(Some(length))
     }
 
     fn would_interrupt_frame(&self, command: &Command<'_>) -> bool {

@@ -5,9 +5,10 @@ use super::members::{self, Member};
 use super::replies::Expects;
 use super::{Connection, Key};
 use crate::content::openwire as content;
-use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Operation, Producer, Published, Resumed, TxnMark};
-use crate::mail::{CloseReason, Pacing, Payload, ProducerSignal, TxnHandle};
+use crate::content::stream::Importer;
+use crate::error::Error;
+use crate::links::{Broker, LinkSpec, Operation, Producer, Published, Resumed, TxnMark};
+use crate::mail::{CloseReason, Pacing, ProducerSignal, TxnHandle};
 use crate::session::{self, Body, KEPT_BYTES, Link};
 use bytes::Bytes;
 use packhorse_model::{DuplicateId, Identity, SortedMap};
@@ -60,8 +61,6 @@ struct Sending {
     via: Key,
     txn: Option<TxnHandle>,
     pacing: Pacing,
-    /// The content of a large message, which the members of a composite share.
-    large: Option<Bytes>,
 }
 
 /// Returns a digest of the parts by which clients compare message ids.
@@ -125,7 +124,10 @@ impl Connection {
     }
 
     pub(super) fn on_message(&mut self, broker: &mut Broker<'_>, message: &Message<'_>) -> Result<(), Error> {
-        self.charge_window(message.producer_id.into(), message.window_size());
+        // The content of a large message is in the spool instead.
+        let window_bytes = message.window_size().saturating_add_unsigned(self.input.spool.length() as u32);
+        self.charge_window(message.producer_id.into(), window_bytes);
+
         let Some(id) = &message.transaction_id else { return self.route(broker, message, None) };
         let Some(handle) = self.transactions.work_in(id, false)? else { return Ok(()) };
         self.route(broker, message, Some(handle))
@@ -147,9 +149,9 @@ impl Connection {
             None if txn.is_none() => Pacing::Unrefusable,
             _ => Pacing::Refusable,
         };
-        let mut sending = Sending { via, txn, pacing, large: None };
+        let mut sending = Sending { via, txn, pacing };
         if !is_composite {
-            return self.publish(broker, message, &mut sending);
+            return self.publish(broker, message, &sending);
         }
         // Outside a transaction, one of its own makes the send atomic.
         if txn.is_none() {
@@ -161,7 +163,7 @@ impl Connection {
             self.check_targets(broker, &members)?;
             members.iter().try_for_each(|member| {
                 let copy = Message { destination: member.destination(), original_destination, ..*message };
-                self.publish(broker, &copy, &mut sending)
+                self.publish(broker, &copy, &sending)
             })
         });
         if let Some(handle) = sending.txn.filter(|_| txn.is_none()) {
@@ -170,7 +172,7 @@ impl Connection {
         result
     }
 
-    fn publish(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, sending: &mut Sending) -> Result<(), Error> {
+    fn publish(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, sending: &Sending) -> Result<(), Error> {
         let head = content::read(message, broker.env().broker_ms, broker.env().wall_ms)?;
         let identity = self.identify(broker, message)?;
         let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
@@ -190,15 +192,18 @@ impl Connection {
             let to = Member::only(message.destination).target(broker)?;
             broker.check_message(link, Some((&to, Some(false))), || None)?;
         }
-        let rest = message.content.unwrap_or_default();
         buffer.clear();
         buffer.shrink_to(KEPT_BYTES);
         content::store_fields(message, broker.env().id, buffer)?;
-        let body = if buffer.len() + rest.len() <= LARGE_FROM_BYTES {
-            buffer.extend_from_slice(rest);
-            Body::Small(Payload::Slice(buffer))
-        } else {
-            Body::Large(buffer, sending.large.get_or_insert_with(|| Bytes::copy_from_slice(rest)).clone())
+        let body = match self.input.spool.length() {
+            0 => {
+                buffer.extend_from_slice(message.content.unwrap_or_default());
+                Body::whole(buffer)
+            }
+            length => {
+                let importer = Importer::verbatim(Bytes::copy_from_slice(buffer), length);
+                Body::Spooled(self.input.spool.open_reader(broker)?, Box::new(importer))
+            }
         };
         let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
         let result =
@@ -228,25 +233,13 @@ impl Connection {
     }
 
     #[cold]
-    pub(super) fn refuse_oversized(
-        &mut self,
-        broker: &mut Broker<'_>,
-        start: &MessageStart<'_>,
-        length: usize,
-        limit: usize,
-    ) -> Error {
+    pub(super) fn on_message_skipped(&mut self, broker: &mut Broker<'_>, start: &MessageStart<'_>, length: usize) {
         // The exact size is unknown, and returning too little would shrink the window for good.
         let size = Message::default().window_size().saturating_add(length.try_into().unwrap_or(i32::MAX));
         self.charge_window(start.producer_id.into(), size);
         if let Some(Ok(Some(handle))) = start.transaction_id.map(|id| self.transactions.work_in(&id, false)) {
             self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
-        let source = if limit as u64 == broker.env().config.max_message_bytes {
-            "limits.max_message_bytes"
-        } else {
-            "the limit for OpenWire"
-        };
-        Error::new(ErrorKind::Invalid, format!("a message must have at most {limit} bytes ({source}), got {length}"))
     }
 
     pub(super) fn on_producer_signal(&mut self, broker: &mut Broker<'_>, link: u32, signal: ProducerSignal) {

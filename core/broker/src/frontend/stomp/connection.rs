@@ -81,7 +81,7 @@ impl Connection {
         };
         let txn = self.transaction().ok().flatten().filter(|_| fails_transaction);
         self.channel.refuse_command(broker, error, self.frame.get("receipt"), txn);
-        self.sender.discard();
+        self.sender.discard(broker);
         self.input.skip_frame();
     }
 
@@ -107,6 +107,6 @@ impl Connection {
     }
 
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
-        self.channel.finish_turn(broker, self.input.has_unread(), self.sender.buffered())
+        self.channel.finish_turn(broker, self.input.has_unread())
     }
 }

@@ -1,12 +1,13 @@
-//! `SEND`. A large body of bytes streams into its file. Text is buffered, because it is stored with its length in front.
+//! `SEND`. A large body of bytes streams into its file. Text is spooled, because it is stored with its length in front.
 
 use super::destinations::{destination, members, resolve};
 use super::{Connection, invalid};
 use crate::content::MAX_WHOLE_BYTES;
-use crate::content::stomp::{Arrival, Body, Incoming, TRANSFORMATION, transform};
+use crate::content::stomp::{Arrival, Body, Incoming, TRANSFORMATION, check_transformation, transform};
+use crate::content::stream::Importer;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LARGE_FROM_BYTES};
-use crate::mail::{Pacing, Payload};
+use crate::links::{Broker, LARGE_FROM_BYTES, Spool};
+use crate::mail::Pacing;
 use crate::session::{self, Command, Message};
 use bytes::Bytes;
 use packhorse_model::Identity;
@@ -17,24 +18,22 @@ use std::fmt::Write;
 pub(crate) struct Sender {
     /// Set while a body streams into its file.
     streaming: Option<Arrival>,
+    /// Any other body.
+    body: Spool,
     /// Reused buffers.
-    body: Vec<u8>,
     content: Vec<u8>,
     address: String,
     message_id: String,
 }
 
 impl Sender {
-    pub(super) fn buffered(&self) -> usize {
-        self.body.len()
-    }
-
-    pub(super) fn discard(&mut self) {
-        (self.streaming, self.body) = (None, Vec::new());
+    pub(super) fn discard(&mut self, broker: &mut Broker<'_>) {
+        self.streaming = None;
+        self.body.clear(broker);
     }
 
     pub(crate) fn shrink(&mut self) {
-        self.body.shrink_to_fit();
+        self.body.shrink();
         self.content = Vec::new();
     }
 }
@@ -48,7 +47,7 @@ impl Connection {
         if let Some(length) = self.frame.content_length().filter(|length| *length > LARGE_FROM_BYTES as u64)
             && !Body::is_declared_text(&self.frame)?
         {
-            self.sender.streaming = Some(self.encode(broker, Body { is_text: false, length: length as u32 })?);
+            self.sender.streaming = Some(self.encode(broker, Body { is_text: false, length: length as u32 }, None)?);
             self.prepare_with(broker, Command::Upload(Bytes::copy_from_slice(&self.sender.content)))?;
         }
         Ok(())
@@ -58,19 +57,22 @@ impl Connection {
         if self.sender.streaming.is_some() {
             return self.prepare_with(broker, Command::Upload(Bytes::copy_from_slice(piece)));
         }
-        if (self.sender.body.len() + piece.len()) as u64 > MAX_WHOLE_BYTES {
+        if self.sender.body.length() + piece.len() as u64 > MAX_WHOLE_BYTES {
             let advice = "send a larger one as bytes, with content-length";
             let error = invalid(format!("a text body must be at most {MAX_WHOLE_BYTES} bytes; {advice}"));
             return Err(self.fatal(broker, error));
         }
-        self.sender.body.extend_from_slice(piece);
+        self.sender.body.append(broker, self.channel.session.peer.origin, piece);
         Ok(())
     }
 
     /// Addresses the message, and puts what precedes its body into `content`.
-    fn encode(&mut self, broker: &mut Broker<'_>, body: Body) -> Result<Arrival, Error> {
-        let name = self.frame.get(TRANSFORMATION).filter(|name| body.is_text && *name != "jms-byte");
-        let transformed = name.map(|name| transform(name, &self.sender.body).map(|map| self.sender.body = map));
+    fn encode(
+        &mut self,
+        broker: &mut Broker<'_>,
+        body: Body,
+        transformed: Option<Result<(), String>>,
+    ) -> Result<Arrival, Error> {
         let (Sender { content, address, message_id, .. }, channel) = (&mut self.sender, &mut self.channel);
         let (number, env) = (channel.channel_state().command, broker.env());
         let (mut members, mut others) = (members(&self.frame)?, Vec::new());
@@ -97,25 +99,57 @@ impl Connection {
         result.map_err(|error| if error.kind == ErrorKind::Invalid { self.fatal(broker, error) } else { error })
     }
 
-    pub(super) fn finish_send(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
-        let (txn, streamed) = (self.transaction()?, self.sender.streaming.take());
-        let Arrival { head, duplicate_id } = match streamed {
-            Some(arrival) => arrival,
-            None => {
-                // What is not UTF-8 cannot be stored as text, and arrives intact as bytes.
-                let is_text = Body::is_declared_text(&self.frame)? && str::from_utf8(&self.sender.body).is_ok();
-                self.encode(broker, Body { is_text, length: self.sender.body.len() as u32 })?
-            }
+    /// Returns the name of the transformation that the frame asks for.
+    fn transformation(&self) -> Option<&str> {
+        self.frame.get(TRANSFORMATION).filter(|name| *name != "jms-byte")
+    }
+
+    /// Addresses a message whose body is in memory, and puts all of its stored form into `content`.
+    fn encode_whole(&mut self, broker: &mut Broker<'_>) -> Result<Arrival, Error> {
+        let sent = self.sender.body.in_memory().unwrap_or_default();
+        // What is not UTF-8 cannot be stored as text, and arrives intact as bytes.
+        let is_text = Body::is_declared_text(&self.frame)? && str::from_utf8(sent).is_ok();
+        let body = Body { is_text, length: sent.len() as u32 };
+
+        let (map, transformed) = match self.transformation() {
+            Some(name) if is_text => match transform(name, sent) {
+                Ok(map) => (Some(map), Some(Ok(()))),
+                Err(why) => (None, Some(Err(why))),
+            },
+            _ => (None, None),
         };
+        let arrival = self.encode(broker, body, transformed)?;
+
         let Sender { body, content, .. } = &mut self.sender;
-        let body = if streamed.is_some() {
-            session::Body::Uploaded
-        } else if content.len() + body.len() > LARGE_FROM_BYTES {
-            session::Body::Large(content, std::mem::take(body).into())
+        content.extend_from_slice(map.as_deref().or(body.in_memory()).unwrap_or_default());
+        Ok(arrival)
+    }
+
+    /// Addresses a message whose body is in a spool's file. Only its import finds out whether that is UTF-8.
+    fn encode_spooled(&mut self, broker: &mut Broker<'_>) -> Result<(Arrival, session::Body<'static>), Error> {
+        let length = self.sender.body.length();
+        self.encode(broker, Body { is_text: false, length: length as u32 }, None)?;
+        let bytes_front = Bytes::copy_from_slice(&self.sender.content);
+
+        let failure = self.transformation().and_then(|name| check_transformation(name, length).err());
+        let arrival = self.encode(broker, Body { is_text: true, length: length as u32 }, failure.map(Err))?;
+        let importer = Importer::text_or_bytes(Bytes::copy_from_slice(&self.sender.content), bytes_front, length);
+
+        Ok((arrival, session::Body::Spooled(self.sender.body.open_reader(broker)?, Box::new(importer))))
+    }
+
+    pub(super) fn finish_send(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
+        let txn = self.transaction()?;
+        let (Arrival { head, duplicate_id }, body) = if let Some(arrival) = self.sender.streaming.take() {
+            (arrival, session::Body::Uploaded)
+        } else if self.sender.body.in_memory().is_some() {
+            let arrival = self.encode_whole(broker)?;
+            (arrival, session::Body::whole(&self.sender.content))
         } else {
-            content.append(body);
-            session::Body::Small(Payload::Slice(content))
+            self.encode_spooled(broker)?
         };
+        self.sender.body.clear(broker);
+
         let identity = duplicate_id.filter(|_| broker.env().config.duplicate_ids.max > 0).map(Identity::Id);
         let message = Message { head, body, confirm: None, identity, txn, pacing: Pacing::Refusable };
         self.channel.run_command(broker, Command::Publish(message), self.frame.get("receipt"))

@@ -4,7 +4,7 @@ use super::Producer;
 use crate::content::fields_length;
 use crate::error::Error;
 use crate::links::Broker;
-use crate::mail::Payload;
+use crate::mail::{LinkRef, Payload};
 use bytes::Bytes;
 use packhorse_model::LargeId;
 
@@ -19,6 +19,34 @@ pub(super) struct Upload {
 }
 
 impl Upload {
+    /// Creates the files. `start` is the first piece of the message, with all of its fields, and is not written yet.
+    pub(super) fn create(broker: &mut Broker<'_>, link: LinkRef, copies: usize, start: &[u8]) -> Upload {
+        let files = (0..copies).map(|_| broker.cx.storage.large().create(link)).collect();
+        let fields = Bytes::copy_from_slice(&start[..fields_length(start).unwrap_or(start.len())]);
+        Upload { files, fields, submitted: 0, written: 0 }
+    }
+
+    pub(super) fn append(&mut self, broker: &mut Broker<'_>, bytes: Bytes) -> Result<(), Error> {
+        if !broker.cx.storage.can_store((bytes.len() * self.files.len()) as u64) {
+            return Err(Error::disk_full());
+        }
+        if bytes.is_empty() {
+            return Ok(());
+        }
+
+        self.submitted += bytes.len() as u64;
+        for file in &self.files {
+            broker.cx.storage.large().append(*file, bytes.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn abort(self, broker: &mut Broker<'_>) {
+        for file in self.files {
+            broker.cx.storage.large().abort(file);
+        }
+    }
+
     pub(super) fn unwritten(&self) -> u64 {
         (self.submitted - self.written) * self.files.len() as u64
     }
@@ -32,20 +60,16 @@ impl Upload {
 
 impl Broker<'_> {
     /// Appends to the producer's large message. The first piece begins it, and must have all of its fields.
+    /// After an error, call [`Broker::abort_large`].
     pub(crate) fn write_large(&mut self, from: &mut Producer, bytes: Bytes) -> Result<(), Error> {
-        let count = from.upload.as_ref().map_or_else(|| from.most_copies(self), |upload| upload.files.len());
-        if !self.cx.storage.can_store((bytes.len() * count) as u64) {
-            return Err(Error::disk_full());
-        }
-        let large = self.cx.storage.large();
-        let upload = from.upload.get_or_insert_with(|| {
-            let files = (0..count).map(|_| large.create(from.link)).collect();
-            let fields = Bytes::copy_from_slice(&bytes[..fields_length(&bytes).unwrap_or(bytes.len())]);
-            Box::new(Upload { files, fields, submitted: 0, written: 0 })
-        });
-        upload.submitted += bytes.len() as u64;
-        upload.files.iter().for_each(|file| large.append(*file, bytes.clone()));
-        Ok(())
+        let upload = match from.upload.take() {
+            Some(upload) => upload,
+            None => {
+                let copies = from.most_copies(self);
+                Box::new(Upload::create(self, from.link, copies, &bytes))
+            }
+        };
+        from.upload.insert(upload).append(self, bytes)
     }
 
     /// Completes the producer's large message. The payload must be passed to [`Broker::publish`] next.
@@ -59,7 +83,7 @@ impl Broker<'_> {
     /// Discards the producer's incomplete files, if there are any.
     pub(crate) fn abort_large(&mut self, from: &mut Producer) {
         if let Some(upload) = from.upload.take() {
-            upload.files.iter().for_each(|file| self.cx.storage.large().abort(*file));
+            upload.abort(self);
         }
     }
 }

@@ -492,7 +492,9 @@ impl World {
         let submitted = self.memory.submitted();
         let effects = self.drive();
         busy |= self.memory.submitted() > submitted;
-        busy |= self.kind.paged && (self.memory.has_events() || self.next_deadline() == Some(0));
+        if !busy && (self.memory.has_events() || self.next_deadline() == Some(0)) {
+            busy = self.kind.paged || self.table_sizes()["large transfers"] > 0;
+        }
         for (shard, effect) in effects {
             busy = true;
             self.effect(usize::from(shard.0), effect);

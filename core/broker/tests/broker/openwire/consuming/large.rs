@@ -1,47 +1,11 @@
 //! Large messages between all protocols: a slow consumer holds only a chunk of one in memory.
-#![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can measure memory")]
 
+use crate::large::allocations::allocated_bytes;
+use crate::large::stalling::{SMALL_MEMORY, stall};
 use crate::openwire::client::*;
-use crate::world::{World, each, in_one};
+use crate::world::{World, each, each_with, in_one};
 use packhorse_amqp10::message::{BodySection, write_data};
-use packhorse_openwire::{AckKind, ConsumerInfo, Message, MessageKind};
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
-struct Measuring;
-
-thread_local! {
-    /// A test has its own thread, and its world runs on that.
-    static ALLOCATED_BYTES: Cell<isize> = const { Cell::new(0) };
-}
-
-fn count(change: isize) {
-    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get() + change);
-}
-
-// SAFETY: every call goes to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Measuring {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size().cast_signed());
-        // SAFETY: the caller upholds the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        count(-layout.size().cast_signed());
-        // SAFETY: the caller upholds the contract of `dealloc`.
-        unsafe { System.dealloc(at, layout) }
-    }
-
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size.cast_signed() - layout.size().cast_signed());
-        // SAFETY: the caller upholds the contract of `realloc`.
-        unsafe { System.realloc(at, layout, size) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: Measuring = Measuring;
+use packhorse_openwire::{AckKind, ConsumerInfo, MapWriter, Message, MessageKind, Primitive, TransactionOperation};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Via {
@@ -145,10 +109,10 @@ fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocol
                     let subscriber = subscribe(world, to, "subscriber", "topic://t", false, 4096);
                     let fast = subscribe(world, to, "fast", "topic://t", false, usize::MAX);
                     send(world, from, "q", &body);
-                    let before = ALLOCATED_BYTES.get();
+                    let before = allocated_bytes();
                     let browser = subscribe(world, to, "browser", "q", true, 4096);
                     let consumer = subscribe(world, to, "consumer", "q", false, 4096);
-                    let held = ALLOCATED_BYTES.get() - before;
+                    let held = allocated_bytes() - before;
                     assert!(held < 9 << 20, "{from:?} to {to:?}: two stalled consumers hold {held} bytes");
                     send(world, from, "topic://t", &body);
                     for bodies in [fast, subscriber, browser, consumer] {
@@ -253,5 +217,48 @@ fn a_browser_gets_all_of_a_message_that_is_consumed_meanwhile() {
         assert_eq!(world.memory.large_files(), 0);
         read_on(world, &browser);
         assert_eq!(browser.events(world), "1 end");
+    });
+}
+
+#[test]
+fn senders_that_stop_within_a_frame_have_it_on_disk_and_delay_nobody() {
+    let (long, short) = (body(6 << 20), body(3 << 20));
+    each_with(SMALL_MEMORY, |world| {
+        let stalled = ["first", "second"].map(|name| {
+            let mut jms = Jms::connect(world, name);
+            let command = jms.request(world, Message { content: Some(&long), ..message("slow", 1) });
+            let rest = stall(world, jms.pipe);
+            (jms, command, rest)
+        });
+        Jms::connect(world, "third").ok(world, Message { content: Some(&short), ..message("q", 1) });
+        assert_eq!(world.memory.large_files(), 3);
+
+        let [(mut first, command, rest), (mut second, ..)] = stalled;
+        second.cut(world);
+        world.pipes[first.pipe].to_broker.extend(rest);
+        assert_eq!(first.result(world, command), OK);
+        assert_eq!(world.memory.large_files(), 2);
+        assert!(subscribe(world, Via::OpenWire, "reader", "slow", false, usize::MAX)(world) == [&long[..]]);
+    });
+}
+
+#[test]
+fn the_properties_behind_a_large_body_apply_in_a_transaction_with_several_destinations() {
+    let (body, mut properties) = (body(2 << 20), Vec::new());
+    MapWriter::new(&mut properties).put("size", Primitive::Int(2));
+    each(|world| {
+        let mut jms = Jms::connect(world, "sender");
+        jms.ok(world, txn(TransactionOperation::Begin, local(1)));
+        let large = Message { content: Some(&body), marshalled_properties: Some(&properties), ..message("a,b", 1) };
+        jms.tell(world, Message { transaction_id: local(1), ..large });
+        jms.tell(world, Message { transaction_id: local(1), ..message("a", 2) });
+        jms.ok(world, txn(TransactionOperation::CommitOnePhase, local(1)));
+        assert_eq!(world.memory.large_files(), 2);
+
+        jms.ok(world, ConsumerInfo { selector: Some("size = 2".into()), ..consume("b", 1) });
+        world.pass(0);
+        assert_eq!(jms.events(world), "1");
+        assert!(jms.messages()[0].content == Some(&body));
+        assert_eq!(world.counts("a").0, 2);
     });
 }
