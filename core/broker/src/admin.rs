@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::definitions;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, ReportAs,
+    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY, Receipt, ReportAs,
 };
 use crate::queues::QueueSet;
 use crate::topology::Topology;
@@ -41,8 +41,10 @@ pub(crate) struct Admin {
     awaiting_queue: SortedMap<u64, AwaitingQueue>,
     /// Purges and moves, with the queue that each empties.
     emptying: SortedMap<u64, QueueId>,
-    /// Deletions that wait for a transaction record that names their queue.
+    /// Deletions that wait for the dead letters of their queue, or for a transaction record that names it.
     deletions: SortedMap<u64, (QueueId, Command)>,
+    /// The same for the deletions that clients have asked for.
+    client_deletions: Vec<(QueueId, Receipt)>,
     forced: SortedMap<u64, Forced>,
     readings: SortedMap<u64, Reading>,
     insertions: SortedMap<u64, Insertion>,
@@ -58,12 +60,17 @@ pub(crate) struct Admin {
 impl Admin {
     /// Returns whether [`Admin::resume_deletions`] has work.
     pub(crate) fn can_resume(&self, queues: &QueueSet) -> bool {
-        self.deletions.values().any(|(queue, _)| !queues.has_record_in_flight(*queue))
+        let commanded = self.deletions.values().map(|(queue, _)| *queue);
+        let requested = self.client_deletions.iter().map(|(queue, _)| *queue);
+        commanded.chain(requested).any(|queue| may_delete(queues, queue))
     }
 
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
-        for (id, (_, command)) in self.deletions.extract_if(.., |_, (queue, _)| !queues.has_record_in_flight(*queue)) {
+        for (id, (_, command)) in self.deletions.extract_if(.., |_, (queue, _)| may_delete(queues, *queue)) {
             cx.outbox.post(CommandStep::Run(command).of(id));
+        }
+        for (queue, receipt) in self.client_deletions.extract_if(.., |(queue, _)| may_delete(queues, *queue)) {
+            cx.outbox.post(Body::Admin(AdminMail::DeleteUnused { queue, receipt }));
         }
     }
 
@@ -89,10 +96,15 @@ impl Admin {
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 1] {
-        let queue_commands = self.awaiting_queue.len() + self.emptying.len() + self.deletions.len();
+        let deletions = self.deletions.len() + self.client_deletions.len();
+        let queue_commands = self.awaiting_queue.len() + self.emptying.len() + deletions;
         let message_commands = self.readings.len() + self.insertions.len();
         [("running commands", queue_commands + message_commands + self.forced.len() + self.questions.len())]
     }
+}
+
+fn may_delete(queues: &QueueSet, queue: QueueId) -> bool {
+    !queues.has_record_in_flight(queue) && !queues.awaits_dead_letters(queue)
 }
 
 /// Borrows the owners that commands act on.

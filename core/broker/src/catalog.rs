@@ -201,7 +201,8 @@ impl Catalog {
             self.conflicts.remove(&key);
         }
         let is_routing = Kind::from_number(*kind).is_some_and(Kind::is_routing);
-        let is_frequent = is_routing
+        // The tombstone of a virtual host gives the next one of that name its generation.
+        let is_frequent = is_routing && *kind != Kind::VirtualHost as u8
             || matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
             || *kind == Kind::User as u8 && name.contains(":token:");
         self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));

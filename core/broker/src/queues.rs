@@ -10,6 +10,7 @@ mod clock;
 mod contents;
 mod driver;
 mod duplicates;
+mod endings;
 mod limits;
 mod memory;
 mod operator;
@@ -47,6 +48,7 @@ use backpressure::Backpressure;
 use clock::ClockWatch;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
+use endings::Endings;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
@@ -81,6 +83,9 @@ pub(crate) struct QueueSet {
     topics: Topics,
     watches: Watches,
     auto_delete: AutoDelete,
+    endings: Endings,
+    /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
+    exclusive: packhorse_model::SortedSet<QueueId>,
     reserved_ids: ReservedIds,
     /// The open links that were refused a temporary destination. Another link may have one of that name.
     refused_creators: packhorse_model::SortedSet<LinkRef>,
@@ -148,6 +153,11 @@ impl QueueSet {
 
     pub(crate) fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
         self.driver.subscribers.link_of(consumer)
+    }
+
+    /// Returns whether only the connection that has declared a queue may take its messages.
+    pub(crate) fn is_exclusive(&self, id: QueueId) -> bool {
+        self.exclusive.contains(&id)
     }
 
     pub(crate) fn has_consumers(&self) -> bool {
@@ -258,6 +268,10 @@ impl QueueSet {
         let policy = topology.initial_policy(&cx.config, &queue);
         let QueueDefinition { id, name, settings } = queue;
         let is_dead_letter_queue = id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
+        if id.kind() == QueueKind::Queue && topology.exchanges().is_exclusive(name.as_str()) {
+            self.exclusive.insert(id);
+        }
+
         let mut queue = Queue::new(id, name, (*settings).clone(), next, reserved, is_dead_letter_queue);
         queue.set_policy(policy);
         queue.remember_ids(cx.config.duplicate_ids);
@@ -334,6 +348,8 @@ impl QueueSet {
         self.memory.remove_queue(cx, slot);
         self.meters.remove_queue(slot);
         self.auto_delete.remove_queue(slot);
+        self.endings.remove_queue(id);
+        self.exclusive.remove(&id);
         self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
         self.backpressure.waiting.remove_queue(cx, &mut self.driver, slot, id);
@@ -371,6 +387,10 @@ impl QueueSet {
 
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
         let NewTemporary { name, alias, creator, user } = new;
+        if let Some(predecessor) = topology.temporary(&name) {
+            self.complete_temporary_deletion(cx, predecessor);
+        }
+
         let reserved = match &alias {
             Some(alias) if topology.temporary(&name).is_some_and(|id| self.get(id).is_some()) => {
                 Err(Error::new(ErrorKind::Locked, format!("the temporary destination {alias:?} exists")))
@@ -395,11 +415,6 @@ impl QueueSet {
     /// Reserves the connection id of a destination on another node, unless another user has that id here.
     pub(crate) fn reserve_alias(&mut self, alias: &str, user: Option<&std::sync::Arc<str>>) {
         _ = self.reserved_ids.reserve(alias, user);
-    }
-
-    /// Deletes a queue, and logs `why` if it has messages.
-    pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
-        self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
     }
 
     /// Restores a redelivery delay, if its queue is on this shard.
@@ -565,6 +580,7 @@ impl QueueSet {
                 .min();
             self.driver.slots.dispatched(slot, has_more, deadline);
         }
+        self.resume_temporary_deletions(cx);
         if let Some(paging) = &mut self.driver.paging {
             paging.resize_window(&mut self.driver.slots);
         }

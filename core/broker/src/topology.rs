@@ -5,6 +5,7 @@
 
 pub(crate) mod arguments;
 mod creators;
+mod dead_letter_routes;
 mod directory;
 mod exchange_changes;
 mod exchanges;
@@ -17,8 +18,9 @@ mod subscriptions;
 mod transient;
 mod virtual_hosts;
 
+pub(crate) use dead_letter_routes::{DeadLetterMark, DeadLetterRoute, StoredUser};
 pub(crate) use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
-pub(crate) use exchanges::{Search, exchange_address};
+pub(crate) use exchanges::{DelayedRoute, Search, exchange_address};
 pub(crate) use forwarding::Rule;
 pub(crate) use names::{ServiceName, check_new_name, check_not_service};
 pub(crate) use records::{Record, is_uniform};

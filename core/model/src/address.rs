@@ -14,10 +14,12 @@ pub const NAME_LIMIT_BYTES: usize = 255;
 pub const SCHEDULER_QUEUE: &str = "ActiveMQ.Scheduler.Jobs";
 /// The queue through which dead letters pass on their way to an exchange.
 pub const REROUTING_QUEUE: &str = "amq.packhorse.dead-letters";
+/// The queue in which the messages of delayed exchanges wait until they are due.
+pub const DELAY_QUEUE: &str = "amq.packhorse.delayed";
 
 /// Returns whether only the broker consumes from a queue. No client or bridge may use it, and its messages stay on their node.
 pub fn is_system_queue(name: &str) -> bool {
-    matches!(name, SCHEDULER_QUEUE | REROUTING_QUEUE)
+    matches!(name, SCHEDULER_QUEUE | REROUTING_QUEUE | DELAY_QUEUE)
 }
 
 /// A valid name: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.

@@ -27,7 +27,7 @@ mod virtual_host;
 mod xid;
 
 pub use address::{
-    Address, AddressError, NAME_LIMIT_BYTES, QueueName, REROUTING_QUEUE, SCHEDULER_QUEUE, is_system_queue,
+    Address, AddressError, DELAY_QUEUE, NAME_LIMIT_BYTES, QueueName, REROUTING_QUEUE, SCHEDULER_QUEUE, is_system_queue,
     split_options, unescape,
 };
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};

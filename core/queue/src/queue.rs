@@ -14,7 +14,7 @@ use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::NONE;
 use crate::indexed::IndexedEntries;
-use crate::input::{Answer, Effect, Enqueue, Input, Turn};
+use crate::input::{Answer, DeliveryKey, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
 use crate::lanes::{
     Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, Reclaim, Resolved,
@@ -978,6 +978,20 @@ impl Queue {
     /// Returns how many expired entries wait because the expiry queue cannot take them.
     pub fn waiting_for_expiry_queue(&self) -> u64 {
         self.relocations.expiry_queue().blocked()
+    }
+
+    /// Returns whether deleting the queue now could lose a dead letter whose sequence number is below `below`. Letters
+    /// that wait for a full target do not count.
+    pub fn has_dead_letters_below(&self, below: Sequence) -> bool {
+        // A committed transaction may have rejected entries.
+        self.transactions.is_ending_part(&self.entries) || self.relocations.has_dead_letters_below(below)
+    }
+
+    /// Sets the annotations of the overlay that an entry on its way to another queue is stored with there.
+    pub fn annotate_relocation(&mut self, key: DeliveryKey, annotations: bytes::Bytes) {
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.annotate(key, annotations);
+        }
     }
 
     /// Returns whether an entry is being offered to another queue, or waits for capacity there.

@@ -24,6 +24,7 @@ use crate::operator::MoveKind;
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::string::String;
+use bytes::Bytes;
 use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, SortedMap, planted};
 use packhorse_store::Op;
 
@@ -47,6 +48,8 @@ pub(crate) enum Cause {
 struct PendingRelocation {
     epoch: u32,
     cause: Cause,
+    /// What replaces the annotations of its overlay in the other queue.
+    annotations: Option<Bytes>,
 }
 
 /// The entries that are on their way to other queues.
@@ -89,24 +92,40 @@ impl Relocations {
         cx.transition(level, place, Event::Divert);
         let Slot { sequence, packed } = *cx.entries.slot(level, place);
         self.bytes += packed.length();
-        self.pending.insert((level, sequence), PendingRelocation { epoch: cx.entries.next_epoch(), cause });
+        let pending = PendingRelocation { epoch: cx.entries.next_epoch(), cause, annotations: None };
+        self.pending.insert((level, sequence), pending);
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
     pub(crate) fn begin_relocation(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey, place: Place, cause: Cause) {
         let relocation = relocation(cx.entries, key, place, &cause);
-        self.pending.insert((key.level, key.sequence), PendingRelocation { epoch: key.epoch, cause });
+        self.pending
+            .insert((key.level, key.sequence), PendingRelocation { epoch: key.epoch, cause, annotations: None });
         self.bytes += relocation.content.length();
         cx.out.push(Effect::Relocate(Box::new(relocation)));
     }
 
+    pub(crate) fn annotate(&mut self, key: DeliveryKey, annotations: Bytes) {
+        if let Some(pending) = self.pending.get_mut(&(key.level, key.sequence))
+            && pending.epoch == key.epoch
+        {
+            pending.annotations = Some(annotations);
+        }
+    }
+
     /// Forgets that an entry is on its way, if it is.
-    fn end_relocation(&mut self, entries: &Entries, level: u8, sequence: Sequence, place: Place) -> Option<Cause> {
+    fn end_relocation(
+        &mut self,
+        entries: &Entries,
+        level: u8,
+        sequence: Sequence,
+        place: Place,
+    ) -> Option<PendingRelocation> {
         let pending = self.pending.remove(&(level, sequence))?;
         self.dead_letters.remove((sequence, level));
         self.expired.remove((sequence, level));
         self.bytes -= entries.slot(level, place).packed.length();
-        Some(pending.cause)
+        Some(pending)
     }
 
     fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
@@ -123,8 +142,13 @@ impl Relocations {
         stored: bool,
     ) -> Option<Cause> {
         let place = self.pending_place(cx.entries, key)?;
-        let cause = self.end_relocation(cx.entries, key.level, key.sequence, place).expect("it was just found");
-        let relocation = relocation(cx.entries, key, place, &cause);
+        let PendingRelocation { cause, annotations, .. } =
+            self.end_relocation(cx.entries, key.level, key.sequence, place).expect("it was just found");
+        let mut relocation = relocation(cx.entries, key, place, &cause);
+        if let Some(annotations) = annotations {
+            relocation.overlay.annotations = annotations;
+        }
+
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
             // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
             cx.turn.batch.acknowledge(cx.entries.id(), key.sequence);
@@ -188,6 +212,16 @@ impl Relocations {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// Returns whether an entry below `below` is on its way to a dead-letter or expiry queue that is not full.
+    pub(crate) fn has_dead_letters_below(&self, below: Sequence) -> bool {
+        let can_leave = |cause: &Cause| match cause {
+            Cause::Letter { reason: Reason::Expired, .. } => !self.expired.is_full,
+            Cause::Letter { .. } => !self.dead_letters.is_full,
+            Cause::Move { .. } => false,
+        };
+        self.pending.iter().any(|((_, sequence), pending)| *sequence < below && can_leave(&pending.cause))
     }
 
     pub(crate) fn contains(&self, level: u8, sequence: Sequence) -> bool {

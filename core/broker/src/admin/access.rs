@@ -56,13 +56,16 @@ impl Executor<'_> {
         self.need_on(user, right, subject)
     }
 
-    /// Checks a right on a resolved name. Whoever was told a temporary name may reply there, and nothing else.
+    /// Checks a right on a resolved name. Other users may only send to a temporary or exclusive queue.
     pub(super) fn need_on(&self, user: &Principal, right: Right, name: &str) -> Result<(), Error> {
         if right != Right::Send && self.may_see_temporary(user, name) == Some(false) {
             let text = format!(
                 "\"{name}\" is a temporary destination; only its creator and administrators can see or manage it"
             );
             return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+        if right != Right::Send {
+            self.topology.check_exclusive_user(self.cx, user, name)?;
         }
         Ok(self.cx.access.authorize(user, right, name)?)
     }

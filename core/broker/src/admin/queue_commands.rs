@@ -40,6 +40,13 @@ impl Executor<'_> {
         {
             return Ok(Some(Reply::Deleted { messages: 0 }));
         }
+
+        let queue = self.local_queue(&name)?.id();
+        if self.queues.must_postpone_deletion(queue) {
+            self.admin.deletions.insert(id, (queue, Command::QueueDelete { name, force, by }));
+            return Ok(None);
+        }
+
         let queue = self.local_queue(&name)?;
         let command = Command::QueueDelete { name, force, by: by.filter(|_| force) };
         if queue.in_doubt() {
@@ -82,6 +89,10 @@ impl Executor<'_> {
 
     /// Deletes a queue or topic with its messages for a client, unless anything is using it.
     pub(super) fn delete_unused(&mut self, id: QueueId, receipt: Receipt) {
+        if self.queues.must_postpone_deletion(id) {
+            return self.admin.client_deletions.push((id, receipt));
+        }
+
         if let Some(queue) = self.queues.get(id) {
             let (subject, messages) = (format!("{} \"{}\"", id.kind(), queue.name()), queue.stats().depth);
             let is_in_use = self.queues.topics().has_subscribers(id)

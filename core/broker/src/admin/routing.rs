@@ -12,7 +12,6 @@ use crate::mail::{AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Prin
 use crate::topology::{ExchangeEditor, Rule, Search, Topology};
 use packhorse_access::Role;
 use packhorse_amqp091::Table;
-use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by};
 use std::sync::Arc;
 
@@ -53,6 +52,7 @@ impl Executor<'_> {
                 return self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id));
             }
         };
+        self.topology.check_exclusive_user(self.cx, user, &name)?;
         self.cx.outbox.post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
         Ok(None)
     }
@@ -155,7 +155,7 @@ fn put_host(ExchangeEditor { cx, topology }: ExchangeEditor<'_>, host: VirtualHo
         return Err(conflict("vhost-limit", format!("there can be at most {MAX_HOSTS} virtual hosts")));
     }
     let limits = HostLimits { connections: host.max_connections, queues: host.max_queues };
-    topology.define_route(cx, Kind::VirtualHost, &host.name, Some(limits.encode()));
+    topology.define_host(cx, &host.name, limits);
     Ok(RoutingReply::Host(host, is_new))
 }
 

@@ -102,6 +102,8 @@ impl Pairing {
         let Session { terms, principal, .. } = &*self.session;
         let has = |right| env.cx.access.authorize(principal, right, name.as_str()).is_ok();
         (self.may_send, self.may_receive) = (terms.sends && has(Right::Receive), terms.receives && has(Right::Send));
+        // In a cluster, the owner of an exclusive queue may be on another node.
+        self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
         if env.cx.may_use_temporary(principal, name) {
             // Only a peer that is not the home needs permission to take replies, which are somebody else's.
             (self.may_send, self.may_receive) = (self.may_send || !terms.receives, terms.receives);

@@ -1,10 +1,13 @@
 //! The broker's own client. On the registry it runs repeating schedules, answers the requests of ActiveMQ Classic's
-//! clients, distributes advisories, publishes for operators, and serves the declarations and dead-letter exchanges of
-//! AMQP 0-9-1. On other shards it only reports to the registry.
+//! clients, distributes advisories, publishes for operators, and serves the declarations, dead-letter exchanges and
+//! delayed exchanges of AMQP 0-9-1. On other shards it only reports to the registry.
 
 mod advisories;
+mod dead_letters;
 mod declarations;
+mod delayed;
 mod host_connections;
+mod host_sweep;
 mod job;
 mod job_search;
 mod leases;
@@ -30,25 +33,45 @@ use advisories::Advisories;
 use packhorse_lane::wire::Wire;
 use packhorse_model::Head;
 use requests::Requests;
+use rerouting::{Rerouter, Source};
 use scheduler::Scheduler;
 
 const SCHEDULER_LINK: LinkRef = LinkRef { shard: REGISTRY, slot: u32::MAX, connection: AGENT, link: 0, generation: 1 };
 const REPLY_LINK: LinkRef = LinkRef { generation: 2, ..SCHEDULER_LINK };
 const REROUTING_LINK: LinkRef = LinkRef { generation: 3, ..SCHEDULER_LINK };
 const DECLARATION_LINK: LinkRef = LinkRef { generation: 4, ..SCHEDULER_LINK };
+const DELAY_LINK: LinkRef = LinkRef { generation: 5, ..SCHEDULER_LINK };
 /// The first id of the commands that declarations run.
 const DECLARATION_COMMANDS: u64 = AGENT_COMMANDS.start + (1 << 59);
+/// The sweep for the messages of deleted hosts runs one command at a time, under this id.
+const SWEEP_COMMAND: u64 = DECLARATION_COMMANDS - 1;
 /// Requests run one command at a time, under this id. Advisories use those that follow.
 const REQUEST_COMMAND: u64 = AGENT_COMMANDS.start;
 
-#[derive(Default)]
 pub(crate) struct Agent {
     scheduler: Scheduler,
     requests: Requests,
     advisories: Advisories,
     declarations: declarations::Declarations,
-    rerouter: rerouting::Rerouter,
+    dead_letters: Rerouter,
+    delayed: Rerouter,
+    host_sweep: host_sweep::HostSweep,
     publications: publications::Publications,
+}
+
+impl Default for Agent {
+    fn default() -> Agent {
+        Agent {
+            scheduler: Scheduler::default(),
+            requests: Requests::default(),
+            advisories: Advisories::default(),
+            declarations: Default::default(),
+            dead_letters: Rerouter::new(Source::DeadLetters),
+            delayed: Rerouter::new(Source::Delayed),
+            host_sweep: Default::default(),
+            publications: Default::default(),
+        }
+    }
 }
 
 impl Agent {
@@ -56,7 +79,8 @@ impl Agent {
         match mail {
             AgentMail::Start => {
                 self.scheduler.start(broker);
-                self.rerouter.start(broker);
+                self.dead_letters.start(broker);
+                self.delayed.start(broker);
             }
             AgentMail::Recovered => self.declarations.on_recovered(broker),
             AgentMail::Declare(link, user, request) => self.declarations.on_request(broker, link, user, request),
@@ -64,22 +88,28 @@ impl Agent {
                 self.declarations.on_action(broker, Requester::Command(id), user, name, action)
             }
             AgentMail::Publish(id, user, to, message) => self.publications.begin(broker, id, user, &to, &message),
-            AgentMail::HostDeleted(prefix) => self.declarations.connections.expel(broker, &prefix),
+            AgentMail::HostDeleted(prefix) => {
+                self.declarations.connections.expel(broker, &prefix);
+                self.host_sweep.begin(broker);
+            }
             AgentMail::Redeclared(name) => self.declarations.leases.renew(broker, &name, false),
             AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
                 let census = broker.queues.consumers(broker.cx).census(queue).unwrap_or_default();
                 broker.cx.respond(caller, Census { is_recent, ..census }.encode());
             }
+            AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
             AgentMail::CommandReply(id @ DECLARATION_COMMANDS.., reply) => {
                 self.declarations.on_reply(broker, id, reply)
             }
             AgentMail::Subscribed(REROUTING_LINK, queue, consumer) => {
-                self.rerouter.on_subscribed(broker, queue, consumer)
+                self.dead_letters.on_subscribed(broker, queue, consumer)
             }
+            AgentMail::Subscribed(DELAY_LINK, queue, consumer) => self.delayed.on_subscribed(broker, queue, consumer),
             AgentMail::Subscribed(_, queue, consumer) => self.scheduler.on_subscribed(broker, queue, consumer),
             AgentMail::Request(link, request) => self.requests.call_nodes(broker, link, request),
             AgentMail::Inventory(inventory) => self.requests.on_inventory(broker, inventory),
+            AgentMail::CommandReply(SWEEP_COMMAND, reply) => self.host_sweep.on_reply(broker, reply),
             AgentMail::CommandReply(REQUEST_COMMAND, reply) => self.requests.on_reply(broker, reply),
             AgentMail::CommandReply(id, reply) => self.advisories.on_read(broker, id, reply),
             AgentMail::Watch(origin, watcher, new) => self.advisories.watch(broker, origin, watcher, new),
@@ -99,7 +129,8 @@ impl Agent {
         match answer {
             _ if link.link == publications::LINK => self.publications.on_answer(broker, link, answer),
             _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
-            _ if link == REROUTING_LINK => self.rerouter.on_answer(broker, answer),
+            _ if link == REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
+            _ if link == DELAY_LINK => self.delayed.on_answer(broker, answer),
             _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
             // The requester may have left.
             Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
@@ -120,7 +151,8 @@ impl Agent {
 
     pub(crate) fn stop(&mut self, broker: &mut Broker<'_>) {
         self.scheduler.stop(broker);
-        self.rerouter.stop(broker);
+        self.dead_letters.stop(broker);
+        self.delayed.stop(broker);
         self.requests.stop(broker);
     }
 

@@ -115,6 +115,9 @@ impl Broker<'_> {
         let address = self.addresses().parse_address(address, false)?;
         self.cx.access.authorize(user, Right::Delete, address.name().as_str())?;
         self.addresses().check_temporary_creator(user, address.name())?;
+        if address.kind() == QueueKind::Queue {
+            self.addresses().check_not_exclusive(receipt.link, address.name().as_str())?;
+        }
         match self.topology.resolve(&address)? {
             Some(route) => {
                 let mail = AdminMail::DeleteUnused { queue: route.queue, receipt };

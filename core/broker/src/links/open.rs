@@ -261,6 +261,10 @@ impl Broker<'_> {
             TemporaryService(self).require(&user, address, link, false);
             return Ok(());
         };
+        // The link may have waited while another connection created the queue.
+        if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
+            self.addresses().check_not_exclusive(link, address.name().as_str())?;
+        }
         match *spec {
             LinkSpec::Producer(ProducerSpec { numbering: None, .. }) => {
                 self.cx.outbox.post(OpenStep::ProducerRegistered { queue: route.queue, floor: None }.of(link));

@@ -6,7 +6,7 @@
 use super::{AddressOptions, Addresses, Broker, TemporaryService};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{LinkRef, Principal, Request};
-use crate::topology::{Route, ServiceName, check_not_service};
+use crate::topology::{DelayedRoute, Route, ServiceName, check_not_service};
 use packhorse_access::Right;
 use packhorse_model::{Address, QueueId, QueueName, SortedSet};
 use std::sync::Arc;
@@ -41,6 +41,16 @@ pub(super) enum Addressee {
     Exchange(Arc<(String, String)>),
     /// The queues that an exchange has chosen, which may be none.
     Routed(Vec<Route>),
+    /// The message has reached a delayed exchange.
+    Delayed(Arc<Delayed>),
+}
+
+/// What the exchanges have decided about a message that one of them delays.
+#[derive(Debug)]
+pub(super) struct Delayed {
+    pub(super) route: DelayedRoute,
+    /// The queues that it reaches without passing a delayed exchange.
+    pub(super) undelayed: Vec<Route>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +59,8 @@ pub(super) struct Relay {
     pub(super) next: Option<Addressee>,
     /// The addressee of all messages, if the link has an address that is no queue or topic.
     pub(super) fixed: Option<Addressee>,
+    /// Set if an exchange delays the latest large message.
+    pub(super) delayed_upload: Option<Arc<Delayed>>,
     latest: LatestAddress,
     /// Memory for routing through exchanges.
     pub(super) search: crate::topology::Search,

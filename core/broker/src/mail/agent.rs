@@ -4,7 +4,7 @@ use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
-use packhorse_model::{Address, ConnectionId, Head, Pattern, QueueId, QueueName, SortedMap};
+use packhorse_model::{Address, ConnectionId, Head, Pattern, QueueId, QueueName, ShardId, SortedMap};
 use packhorse_queue::ConsumerId;
 use std::sync::Arc;
 
@@ -33,6 +33,11 @@ pub(crate) enum AgentMail {
     Count(Caller, QueueId, Census),
     /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
     Unused(QueueId),
+    /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the registry.
+    Trail {
+        task: u64,
+        next: Option<ShardId>,
+    },
     /// A producer waits for `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),
     /// It visits each shard in turn, and then the registry again.

@@ -6,12 +6,16 @@
 
 use super::driver::Driver;
 use super::operator::Operator;
+use crate::content::amqp091::Mark;
 use crate::context::{Context, Notice};
 use crate::mail::{AdvisoryKind, Body, QueuesMail, Receipt, RelocatedEntry, Request};
 use crate::storage::Due;
-use crate::topology::{Topology, Waiter};
+use crate::topology::{DeadLetterMark, Topology, Waiter};
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, QueueName, Reason, Resident, Sequence, SortedMap};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{
+    Content, EntryKey, Head, Overlay, QueueId, QueueName, REROUTING_QUEUE, Reason, Resident, Sequence, SortedMap,
+};
 use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation};
 use packhorse_store::{Op, Stored};
 use std::ops::RangeInclusive;
@@ -139,6 +143,12 @@ impl Driver {
             Some(command) => self.relocations.moves.get(&command).map(|progress| progress.to),
             None => {
                 let name = &*topology.dead_letter_target(cx, from.queue, reason_of(relocation));
+                if name == REROUTING_QUEUE
+                    && let Some(slot) = self.slots.find(from.queue)
+                {
+                    mark_route(cx, topology, &mut self.slots[slot], relocation);
+                }
+
                 let target = topology.directory().by_name(name).map(|queue| queue.id);
                 if target.is_none()
                     && let Ok(name) = QueueName::new(name)
@@ -269,6 +279,18 @@ impl Driver {
             cx.record_notice(Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
         }
     }
+}
+
+/// Stores a dead letter's route with the letter, so that it no longer depends on its queue.
+fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation: &mut Relocation) {
+    let name = source.name().as_str();
+    let mark = DeadLetterMark {
+        host_generation: topology.hosts().generation(name),
+        route: topology.dead_letter_route(&cx.access, name),
+    };
+
+    relocation.overlay.annotations = Mark::DeadLetterRoute.add_to_overlay(&relocation.overlay, &mark.encode());
+    source.annotate_relocation(relocation.key, relocation.overlay.annotations.clone());
 }
 
 #[cold]

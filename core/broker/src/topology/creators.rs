@@ -1,7 +1,10 @@
 //! Which user created each queue. Every shard has its own copy, and the registry stores the changes.
 
+use super::Topology;
 use crate::context::Context;
-use crate::mail::{Body, REGISTRY, TopologyMail};
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Body, Principal, REGISTRY, TopologyMail};
+use packhorse_access::Role;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
@@ -49,6 +52,22 @@ impl Creators {
 
     pub(super) fn count(&self, user: &str) -> u32 {
         self.counts.get(user).copied().unwrap_or(0)
+    }
+}
+
+impl Topology {
+    /// Fails if `name` is an exclusive queue, unless `user` has declared it or is an administrator.
+    pub(crate) fn check_exclusive_user(&self, cx: &Context, user: &Principal, name: &str) -> Result<(), Error> {
+        if !self.exchanges.is_exclusive(name) || cx.access.role(user) == Some(Role::Admin) {
+            return Ok(());
+        }
+
+        let creator = self.directory.by_name(name).and_then(|queue| self.creators.of(queue.id));
+        if creator.is_some() && creator == user.user() {
+            return Ok(());
+        }
+        let text = format!("\"{name}\" is an exclusive queue; only its user and administrators can read or manage it");
+        Err(Error::new(ErrorKind::Unauthorized, text))
     }
 }
 

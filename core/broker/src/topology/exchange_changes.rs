@@ -2,14 +2,14 @@
 //!
 //! Client libraries and applications recognize RabbitMQ's wording in some errors, so these begin as they do there.
 
-use super::Topology;
+use super::{Rule, Topology};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Exchange, ExchangeBinding, ExchangeChange, ExchangeKind, Kind, Principal};
 use packhorse_access::Right;
 use packhorse_amqp091::Table;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host};
+use packhorse_model::{Address, DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host};
 use std::sync::Arc;
 
 const MAX_EXCHANGES: usize = 100_000;
@@ -226,14 +226,34 @@ impl ExchangeEditor<'_> {
         }
     }
 
-    /// Removes a virtual host that has no queues, with its exchanges.
+    /// Removes a virtual host that has no queues, with its exchanges and its part in forwarding rules.
     pub(crate) fn remove_host(&mut self, prefix: &str) {
         let names = self.topology.exchanges.all().range(Arc::<str>::from(prefix)..).map(|(name, _)| name.clone());
         for name in Vec::from_iter(names.take_while(|name| name.starts_with(prefix))) {
             let bindings = self.remove(&name);
             self.unbind(bindings);
         }
+        self.remove_forwarding(prefix);
         self.erase(Kind::VirtualHost, &host_of(prefix));
+    }
+
+    /// Removes the rules whose source is in a virtual host, and that host's addresses from the other rules.
+    fn remove_forwarding(&mut self, prefix: &str) {
+        let is_in_host =
+            |text: &str| Address::parse(text).is_ok_and(|address| split_host(address.name().as_str()).0 == prefix);
+
+        for mut rule in Vec::from_iter(self.topology.forwarding().definitions()) {
+            let targets = rule.to.len();
+            rule.to.retain(|to| !is_in_host(to));
+
+            if is_in_host(&rule.from) || rule.to.is_empty() {
+                self.erase(Kind::Forward, &rule.name);
+                self.cx.outbox.info(format!("forwarding rule {:?} deleted with its virtual host", rule.name));
+            } else if rule.to.len() < targets {
+                let rest = Rule::new(&rule).expect("a rule stays valid with fewer targets");
+                self.topology.define_route(self.cx, Kind::Forward, &rule.name, Some(rest.encode()));
+            }
+        }
     }
 
     /// Removes the declaration and the bindings of a queue that is gone.

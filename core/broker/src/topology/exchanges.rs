@@ -1,5 +1,7 @@
 //! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for a message's queues.
 
+use super::dead_letter_routes::{Declarer, read_declarers};
+use crate::content::amqp091::Mark;
 use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_amqp091::{Table, Value};
 use packhorse_lane::wire::Wire;
@@ -23,6 +25,8 @@ type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 pub(crate) struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,
     queues: SortedMap<String, DeclaredQueue>,
+    /// For the queues with a dead-letter exchange that users have declared.
+    declarers: SortedMap<String, Vec<Declarer>>,
     /// The exclusive queues, by the number of their connection on whichever node.
     exclusive: SortedSet<(u64, String)>,
     /// By the names of their records.
@@ -41,6 +45,25 @@ pub(crate) struct Search {
     /// The exchanges that the message has reached from others: in order of arrival, and in order of their names.
     reached: Vec<Arc<str>>,
     sorted: Vec<Arc<str>>,
+}
+
+packhorse_lane::wire_struct! {
+    /// What a message of a delayed exchange carries while it waits.
+    pub(crate) struct DelayedRoute {
+        pub(crate) host_generation: u64,
+        pub(crate) delay_ms: u64,
+        /// The full names of the delayed exchanges that it has reached.
+        pub(crate) exchanges: Vec<String>,
+        /// Its routing key, and those in `CC` and `BCC`.
+        pub(crate) keys: Vec<String>,
+    }
+}
+
+impl DelayedRoute {
+    /// Reads it from the first part of a waiting message.
+    pub(crate) fn read(start: &[u8]) -> Option<DelayedRoute> {
+        DelayedRoute::decode(Mark::DelayedRoute.read(start)?).ok()
+    }
 }
 
 /// Returns the exchange and the routing key in an address of RabbitMQ's for AMQP 1.0 or STOMP.
@@ -80,6 +103,7 @@ impl Exchanges {
         let mut exchanges = Exchanges {
             by_name: SortedMap::new(),
             queues: SortedMap::new(),
+            declarers: SortedMap::new(),
             exclusive: SortedSet::new(),
             bindings: seed.map(),
             by_source: Index::new(),
@@ -106,6 +130,14 @@ impl Exchanges {
 
     pub(crate) fn queues(&self) -> &SortedMap<String, DeclaredQueue> {
         &self.queues
+    }
+
+    pub(crate) fn is_exclusive(&self, queue: &str) -> bool {
+        self.queues.get(queue).is_some_and(|declared| declared.owner.is_some())
+    }
+
+    pub(super) fn declarers(&self, queue: &str) -> &[Declarer] {
+        self.declarers.get(queue).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn owned_by(&self, connection: u64) -> impl Iterator<Item = &str> {
@@ -141,14 +173,27 @@ impl Exchanges {
                 self.by_name.remove(name);
                 self.by_name.extend(Exchange::get(value).map(|it| (name.into(), it)));
             }
-            Kind::DeclaredQueue => {
-                let key = |queue: &DeclaredQueue| queue.owner.map(|(_, (_, connection))| (connection, name.to_owned()));
-                self.queues.remove(name).as_ref().and_then(key).inspect(|old| _ = self.exclusive.remove(old));
-                self.queues.extend(DeclaredQueue::get(value).map(|it| (name.into(), it)));
-                self.exclusive.extend(self.queues.get(name).and_then(key));
-            }
+            Kind::DeclaredQueue => self.set_queue(name, value),
             _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
         }
+    }
+
+    /// An empty record removes the declaration.
+    fn set_queue(&mut self, name: &str, mut record: &[u8]) {
+        let exclusive_key =
+            |queue: &DeclaredQueue| queue.owner.map(|(_, (_, connection))| (connection, name.to_owned()));
+
+        self.declarers.remove(name);
+        if let Some(key) = self.queues.remove(name).as_ref().and_then(exclusive_key) {
+            self.exclusive.remove(&key);
+        }
+
+        let Ok(queue) = DeclaredQueue::get(&mut record) else { return };
+        if queue.dead_letter_route().is_some() {
+            self.declarers.insert(name.into(), read_declarers(&queue, record));
+        }
+        self.exclusive.extend(exclusive_key(&queue));
+        self.queues.insert(name.into(), queue);
     }
 
     fn set_binding(&mut self, name: &str, new: Option<Arc<ExchangeBinding>>) {
@@ -175,17 +220,32 @@ impl Exchanges {
 
     /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so loops end.
     ///
-    /// Without `headers`, it visits all that any headers could lead to. Returns whether an exchange on the way delays.
+    /// Without `headers`, it visits all that any headers could lead to.
     pub(crate) fn route(
         &self,
         first: &str,
         keys: &[&str],
         headers: Option<Table<'_>>,
         search: &mut Search,
+        visit: impl FnMut(&str),
+    ) {
+        self.route_until(first, keys, headers, search, visit, |_| false);
+    }
+
+    /// As [`Exchanges::route`], but the message stays at each delayed exchange for which `holds` returns true.
+    pub(crate) fn route_until(
+        &self,
+        first: &str,
+        keys: &[&str],
+        headers: Option<Table<'_>>,
+        search: &mut Search,
         mut visit: impl FnMut(&str),
-    ) -> bool {
+        mut holds: impl FnMut(&str) -> bool,
+    ) {
         let Search { keys: states, reached, sorted } = search;
-        let (mut next, mut done, mut delays) = (self.entry(first), 0, false);
+        let mut next = self.entry(first);
+        let mut done = 0;
+
         while let Some((name, exchange)) = next {
             let mut reach = |name: &str| {
                 if let Some((name, _)) = self.entry(name).filter(|_| name != first)
@@ -200,7 +260,10 @@ impl Exchanges {
                 is_routed = headers.is_some();
                 if binding.to_exchange { reach(&binding.destination) } else { visit(&binding.destination) }
             };
+
+            let is_held = exchange.delays && holds(name);
             match exchange.kind {
+                _ if is_held => {}
                 ExchangeKind::Direct => keys.iter().flat_map(|key| self.keys.exact(name, key)).for_each(follow),
                 ExchangeKind::Topic => keys.iter().for_each(|key| self.keys.matching(name, key, states, &mut follow)),
                 ExchangeKind::Headers if let Some(headers) = headers => {
@@ -208,12 +271,18 @@ impl Exchanges {
                 }
                 ExchangeKind::Fanout | ExchangeKind::Headers => self.bindings_from(name).for_each(follow),
             }
-            exchange.alternate.as_deref().filter(|_| !is_routed).into_iter().for_each(reach);
-            delays |= exchange.delays;
-            (next, done) = (reached.get(done).and_then(|name| self.entry(name)), done + 1);
+            if let Some(alternate) = &exchange.alternate
+                && !is_routed
+                && !is_held
+            {
+                reach(alternate);
+            }
+
+            next = reached.get(done).and_then(|name| self.entry(name));
+            done += 1;
         }
+
         reached.clear();
         sorted.clear();
-        delays
     }
 }

@@ -4,7 +4,8 @@ use crate::error::{Error, ErrorKind};
 use packhorse_model::{QueueName, split_options};
 
 /// Where other brokers answer requests themselves. A final dot stands for any continuation.
-const SERVICES: [(&str, &str); 8] = [
+const SERVICES: [(&str, &str); 9] = [
+    (packhorse_model::DELAY_QUEUE, "direct use of the broker's queue for delayed exchanges"),
     (packhorse_model::REROUTING_QUEUE, "direct use of the broker's queue for dead-letter exchanges"),
     ("ActiveMQ.Scheduler.", "a queue or topic of the scheduler"),
     ("ActiveMQ.Statistics.", "a queue or topic of the statistics service"),

@@ -61,11 +61,19 @@ impl Topology {
         let value = cx.catalog.value(kind, name).cloned();
         cx.outbox
             .send_to_others(|| Body::Topology(TopologyMail::Route { kind, name: name.into(), value: value.clone() }));
+
+        let host = (kind == Kind::VirtualHost).then(|| host_prefix(name));
+        let generation = host.as_deref().and_then(|prefix| self.hosts.find_generation(prefix));
         self.apply_route(kind, name, value.as_deref());
+
         if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
             cx.outbox.post(AgentMail::Redeclared(name).into());
-        } else if kind == Kind::VirtualHost && value.is_none() {
-            cx.outbox.post(AgentMail::HostDeleted(host_prefix(name)).into());
+        } else if let Some(prefix) = host {
+            // A node that was away may hear only of the host's successor.
+            let is_replaced = generation.is_some_and(|old| old < self.hosts.generation(&prefix));
+            if value.is_none() || is_replaced {
+                cx.outbox.post(AgentMail::HostDeleted(prefix).into());
+            }
         }
     }
 

@@ -1,35 +1,81 @@
 //! Each shard's copy of the virtual hosts and their limits.
+//!
+//! A host that is deleted and created again has a higher *generation*. A message that waits outside the host's queues
+//! carries the generation, so that it never reaches the later host.
 
+use super::Topology;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::HostLimits;
+use crate::mail::{HostLimits, Kind};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueKind, QueueName, SortedMap, host_of, host_prefix, split_host};
 
+/// The keys are prefixes.
 #[derive(Debug)]
-pub(crate) struct VirtualHosts(SortedMap<String, HostLimits>);
+pub(crate) struct VirtualHosts {
+    limits: SortedMap<String, HostLimits>,
+    generations: SortedMap<String, u64>,
+}
 
 impl Default for VirtualHosts {
     fn default() -> VirtualHosts {
-        VirtualHosts([Default::default()].into_iter().collect())
+        VirtualHosts { limits: [Default::default()].into_iter().collect(), generations: SortedMap::new() }
+    }
+}
+
+impl Topology {
+    /// Registry only: creates a virtual host, or replaces its limits.
+    pub(crate) fn define_host(&mut self, cx: &mut Context, name: &str, limits: HostLimits) {
+        // It is the version of the tombstone, so nodes that create the same host at once agree on it.
+        let next_generation = || cx.catalog.get(Kind::VirtualHost, name).map_or(0, |tombstone| tombstone.version);
+        let generation = self.hosts.find_generation(&host_prefix(name)).unwrap_or_else(next_generation);
+        self.define_route(cx, Kind::VirtualHost, name, Some((limits, generation).encode()));
     }
 }
 
 impl VirtualHosts {
     pub(super) fn apply(&mut self, host: &str, value: Option<&[u8]>) {
-        self.0.remove(&host_prefix(host));
-        let limits = value.and_then(|mut value| HostLimits::get(&mut value).ok());
-        self.0.extend(limits.or((host == "/").then(HostLimits::default)).map(|it| (host_prefix(host), it)));
+        let prefix = host_prefix(host);
+        self.limits.remove(&prefix);
+        self.generations.remove(&prefix);
+
+        let mut value = value.unwrap_or_default();
+        if let Ok(limits) = HostLimits::get(&mut value) {
+            // Earlier releases stored no generation.
+            self.generations.insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
+            self.limits.insert(prefix, limits);
+        } else if host == "/" {
+            self.limits.insert(prefix, HostLimits::default());
+        }
     }
 
     pub(crate) fn by_prefix(&self) -> &SortedMap<String, HostLimits> {
-        &self.0
+        &self.limits
+    }
+
+    pub(super) fn find_generation(&self, prefix: &str) -> Option<u64> {
+        self.generations.get(prefix).copied()
+    }
+
+    /// Returns the generation of the host of a full name.
+    pub(crate) fn generation(&self, name: &str) -> u64 {
+        self.find_generation(split_host(name).0).unwrap_or(0)
+    }
+
+    /// Registry only: returns whether the host of a full name was deleted since it had `generation`.
+    pub(crate) fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
+        match self.limits_for(cx, name) {
+            Ok(_) => generation < self.generation(name),
+            Err(error) if error.kind == ErrorKind::NotFound => true,
+            // A message can come from a node that knows more hosts, so only a tombstone is proof.
+            Err(_) => cx.catalog.get(Kind::VirtualHost, &host_of(name)).is_some(),
+        }
     }
 
     /// Fails unless the host of a full name exists.
     pub(crate) fn limits_for(&self, cx: &Context, name: &str) -> Result<HostLimits, Error> {
         let missing = || cx.not_found(format!("vhost {} not found", host_of(name).escape_debug()));
-        self.0.get(split_host(name).0).copied().ok_or_else(missing)
+        self.limits.get(split_host(name).0).copied().ok_or_else(missing)
     }
 
     /// `count` returns how many queues the host has.
@@ -55,5 +101,18 @@ impl VirtualHosts {
             }
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_a_generation_has_the_first() {
+        let mut hosts = VirtualHosts::default();
+        hosts.apply("a", Some(b"\0\x01\0\0\0\x07"));
+        assert_eq!(hosts.by_prefix()["vhost:a."].queues, Some(7));
+        assert_eq!(hosts.find_generation("vhost:a."), Some(0));
     }
 }

@@ -273,7 +273,50 @@ fn deleting_the_source_answers_whoever_waits() {
         world.run();
         world.free_store();
         assert_eq!(world[c].closed.as_deref(), Some(""));
-        let there = if world.exists("DLQ") { world.queue("DLQ").counters.depth } else { 0 };
-        assert_eq!(there, 0);
+        assert_eq!((world.exists("q"), world.queue("DLQ").counters.depth), (false, 1));
+    });
+}
+
+#[test]
+fn a_message_that_is_rejected_just_before_its_temporary_queue_ends_arrives() {
+    each(|world| {
+        // In the first round, the dead-letter queue does not exist yet.
+        for round in 1..=3 {
+            let c = world.client("c");
+            let (_, address) = crate::temporary::create(world, c, crate::temporary::QUEUE);
+            let (sender, receiver) = (world[c].sender(&address), world[c].receiver(&address, 1));
+            world.run();
+            world[c].send(sender, number(round));
+            world.run();
+
+            world[c].reject(receiver, 0, "amqp:decode-error", "");
+            world[c].close();
+            world.run();
+
+            assert!(!world.exists(&address));
+            assert_eq!(world.counts("DLQ").0, round);
+        }
+    });
+}
+
+#[test]
+fn the_deletion_of_a_queue_waits_for_its_dead_letters() {
+    each(|world| {
+        world.put("orders", QueuePatch { dead_letter: Some("failed".into()), ..QueuePatch::default() });
+        let c = both(world, "orders", 1);
+        world[c].send(0, Msg::new(7).durable(true).bytes());
+        world.run();
+
+        // The target is created for its first letter, which takes a flush.
+        world.hold_store();
+        world[c].reject(1, 0, "amqp:decode-error", "");
+        world.run();
+        let deletion = world.command(0, Command::QueueDelete { name: "orders".into(), force: true, by: None });
+        world.run();
+        world.free_store();
+        world.run();
+
+        assert_eq!(world.reply(deletion), Some(Reply::Deleted { messages: 0 }));
+        assert_eq!(read(world, "failed").number(), 7);
     });
 }

@@ -1,5 +1,7 @@
 //! Rights on addresses, their revocation, and per-user limits.
 
+mod exclusive;
+
 use crate::coordinator::{ask, declare, discharge, start};
 use crate::world::{C, Msg, SenderTerms, World, each, number};
 use packhorse_access::{PasswordHash, Principal, Users};

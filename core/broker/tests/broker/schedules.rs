@@ -4,7 +4,7 @@ use crate::forwarding::limit;
 use crate::permissions::users;
 use crate::stomp::drain;
 use crate::world::{World, each};
-use packhorse_broker::OnFull;
+use packhorse_broker::{Command, OnFull};
 use packhorse_model::SCHEDULER_QUEUE;
 
 pub(crate) const FIVE_TIMES: &str =
@@ -126,6 +126,57 @@ fn a_revoked_right_ends_the_requests_of_an_open_connection() {
         ann.expect(world, &format!("{browse}; {ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
         world.set_users(users(&[("ann", &format!("q=browse,manage {REPLIES}"))]));
         ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:2"), "ERROR 2");
+        world.pass(10_000);
+        assert_eq!(world.counts("q").0, 5);
+    });
+}
+
+#[test]
+fn a_schedule_creates_its_queue_only_with_the_right_of_its_user() {
+    // The user's permissions after the queue is deleted, whether the queue returns, and whether the schedule stays.
+    for (permissions, is_created, stays) in [
+        (None, false, false),
+        (Some("other=all"), false, false),
+        (Some("q=send"), false, true),
+        (Some("q=send,create"), true, true),
+    ] {
+        each(|world| {
+            world.declare("q");
+            world.set_users(users(&[("ann", "q=send")]));
+            let send = format!("SEND destination:q {FIVE_TIMES} receipt:1|x");
+            world.stomp("login:ann passcode:secret").expect(world, &send, "RECEIPT 1");
+
+            world.ask(Command::QueueDelete { name: "q".into(), force: true, by: None });
+            world.set_users(users(&Vec::from_iter(permissions.map(|permissions| ("ann", permissions)))));
+            world.pass(2_000);
+            assert_eq!(world.exists("q"), is_created, "{permissions:?}");
+
+            if !is_created {
+                world.declare("q");
+            }
+            world.pass(20_000);
+            assert_eq!(world.counts("q").0, if stays { 5 } else { 0 }, "{permissions:?}");
+        });
+    }
+}
+
+#[test]
+fn a_later_user_of_the_same_name_does_not_own_a_schedule() {
+    const PERMISSIONS: &str = "ActiveMQ.#=send r=send,receive,create";
+    each(|world| {
+        world.declare("q");
+        world.set_users(users(&[("ann", &format!("q=send {PERMISSIONS}"))]));
+        let browse = format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r");
+        let ann = world.stomp("login:ann passcode:secret");
+        ann.expect(world, &format!("SEND destination:q {FIVE_TIMES}|x; {browse}"), "x");
+
+        let mut later = users(&[("ann", PERMISSIONS)]);
+        later.get_mut("ann").unwrap().id = 1;
+        world.set_users(later);
+        let ann = world.stomp("login:ann passcode:secret");
+        ann.expect(world, &browse, "");
+        ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
+
         world.pass(10_000);
         assert_eq!(world.counts("q").0, 5);
     });

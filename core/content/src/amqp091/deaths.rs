@@ -25,6 +25,11 @@ pub struct Death<'a> {
     pub message: (Envelope<'a>, Properties<'a>),
     /// Milliseconds since 1970.
     pub wall_ms: u64,
+    /// The broker has put the message into this queue as a dead letter. As in RabbitMQ 4, a message that a client has
+    /// published begins a new history, whatever its headers say.
+    pub continues_history: bool,
+    /// The queue has no routing key that replaces those of the message.
+    pub keeps_routing_keys: bool,
 }
 
 /// Returns the queue, the reason and all fields of each earlier death, latest first.
@@ -45,9 +50,14 @@ impl Death<'_> {
         }
     }
 
+    /// Returns the headers that may describe earlier deaths.
+    fn earlier_headers(&self) -> Table<'_> {
+        if self.continues_history { self.message.1.headers.unwrap_or_default() } else { Table::default() }
+    }
+
     fn history(&self) -> Vec<u8> {
         let ((from, properties), mut keys, mut out) = (self.message, Vec::new(), Vec::new());
-        let (same, others): (Vec<_>, Vec<_>) = deaths(properties.headers.unwrap_or_default())
+        let (same, others): (Vec<_>, Vec<_>) = deaths(self.earlier_headers())
             .partition(|(queue, reason, _)| (*queue, *reason) == (self.queue, self.reason_name()));
         let earlier = |name| same.first()?.2.get(name);
         Value::from(from.key).put(&mut keys);
@@ -73,14 +83,14 @@ impl Death<'_> {
             priority: shown.priority,
             ..Properties::default()
         });
-        let is_first = shown.headers.and_then(|headers| headers.get(FIRST[0])).is_none();
+        let is_first = self.earlier_headers().get(FIRST[0]).is_none();
         let names = if is_first { [FIRST, LAST].concat() } else { LAST.to_vec() };
         let is_kept = |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
         let kept = old
             .headers
             .unwrap_or_default()
             .iter()
-            .filter(|(name, _)| is_kept(name) && (*name != "CC" || to.key == from.key));
+            .filter(|(name, _)| is_kept(name) && (*name != "CC" || self.keeps_routing_keys));
         let (headers, mut extras, mut out) =
             (Table::encode(kept.chain([(HEADER, Value::Array(Array(&history)))])), Vec::new(), Vec::new());
         Properties { headers: Some(Table(&headers)), expiration: None, ..old }.encode(&mut extras);

@@ -4,7 +4,7 @@ use super::{Cause, Relocations};
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use alloc::string::String;
-use packhorse_model::{Reason, Sequence};
+use packhorse_model::{DELAY_QUEUE, Reason, Sequence};
 
 /// Maximum entries that one dispatch offers to the expiry queue.
 const OFFERS_PER_DISPATCH: usize = 32;
@@ -12,8 +12,8 @@ const OFFERS_PER_DISPATCH: usize = 32;
 impl Relocations {
     pub(crate) fn expire(&mut self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
         let place = cx.entries.find(level, sequence).expect("a ready entry is in its list");
-        if cx.entries.dead_letters() {
-            // The entry arrived before the queue got this role.
+        if cx.entries.dead_letters() || cx.entries.name().as_str() == DELAY_QUEUE {
+            // The entry arrived before the queue got this role, or its time to live is meant for a later queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {
             cx.entries.discard(level, place, DiscardReason::Expired, cx.turn);

@@ -193,6 +193,7 @@ impl Advisories {
                         ..Advisory::default()
                     })
                 }
+                _ if broker.topology.check_exclusive_user(broker.cx, user, &about.destination).is_err() => continue,
                 _ if has(Right::Browse, &about.destination) || has(Right::Receive, &about.destination) => about.clone(),
                 _ => continue,
             };

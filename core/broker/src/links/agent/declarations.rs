@@ -10,7 +10,7 @@ use crate::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::{
-    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue, ExchangeChange, Kind, LinkRef,
+    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, DeclaredQueue, ExchangeChange, LinkRef,
     LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester, Service, ServiceEvent,
 };
 use crate::storage::Due;
@@ -19,7 +19,7 @@ use crate::topology::{ExchangeEditor, Waiter, check_equivalent, located, missing
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, is_system_queue, split_host,
+    Address, PolicyPatch, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet, is_system_queue, split_host,
 };
 
 /// A node first connects to the others, because they may have messages of its exclusive queues.
@@ -40,6 +40,8 @@ struct Task {
     is_refused: bool,
     /// A node is missing from the census.
     is_partial: bool,
+    /// The shard of a closed connection whose last rejections may not have reached the queue.
+    closed_on: Option<ShardId>,
 }
 
 packhorse_lane::wire_enum! {
@@ -57,6 +59,8 @@ packhorse_lane::wire_enum! {
 enum Step {
     Call(Call),
     AwaitCreation,
+    /// Waits until the queue has received all that a connection on this shard has sent it.
+    AwaitMail(ShardId),
     Done,
 }
 
@@ -104,6 +108,7 @@ impl Task {
             unanswered: 0,
             is_refused: false,
             is_partial: false,
+            closed_on: None,
         }
     }
 
@@ -116,7 +121,7 @@ impl Task {
                 node == broker.env().id && closed.map_or(!is_current, |closed| is_current && closed == connection)
             };
             return Ok(if declared.and_then(|it| it.owner).is_some_and(is_over) {
-                Step::Call(Call::Delete { force: true })
+                self.closed_on.map_or(Step::Call(Call::Delete { force: true }), Step::AwaitMail)
             } else {
                 Step::Done
             });
@@ -130,7 +135,12 @@ impl Task {
             (QueueAction::Declare(new, own), None) => return self.create(broker, id, new, own),
             (QueueAction::Delete { .. }, None) => return Ok(Step::Done),
             (_, None) => return Err(missing("queue", name)),
-            (QueueAction::Declare(new, _), _) => compare(name, new, declared)?,
+            (QueueAction::Declare(new, _), _) => {
+                compare(name, new, declared.clone())?;
+                if declared.is_some_and(|declared| authorize_route(broker, &self.user, name, &declared).is_ok()) {
+                    broker.topology.add_declarer(broker.cx, &self.user, name);
+                }
+            }
             (QueueAction::Consume, _) => authorize(Right::Receive)?,
             // A consumer could take all of the messages anyway.
             (QueueAction::Purge, _) => authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?,
@@ -155,20 +165,14 @@ impl Task {
                 format!("the name '{name}' is reserved for a queue of the broker"),
             ));
         }
-        if let Some((exchange, key)) = new.dead_letter_route() {
-            broker.cx.access.authorize(user, Right::Receive, name)?;
-            let (prefix, local) = split_host(name);
-            let target = if exchange.is_empty() { key.unwrap_or(local) } else { exchange };
-            broker.cx.access.authorize(user, Right::Send, &[prefix, target].concat())?;
-        }
+        authorize_route(broker, user, name, new)?;
         let waiter = Waiter::Receipt(Receipt { link: DECLARATION_LINK, tag: id });
         if broker.topology.declare(broker.cx, user, self.name.clone(), own.clone(), waiter)? {
             // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead of their queue instead.
             if broker.cx.network.cluster.is_none() {
                 editor(broker).forget_queue(name);
             }
-            let record = DeclaredQueue { creator: user.for_other_node(), ..new.clone() }.encode();
-            broker.topology.define_route(broker.cx, Kind::DeclaredQueue, name, Some(record));
+            broker.topology.define_declared_queue(broker.cx, user, name, new);
         }
         Ok(Step::AwaitCreation)
     }
@@ -198,6 +202,17 @@ impl Task {
             _ => Step::Done,
         })
     }
+}
+
+/// Checks the rights for a queue's dead-letter exchange, if it has one.
+fn authorize_route(broker: &Broker<'_>, user: &Principal, name: &str, declared: &DeclaredQueue) -> Result<(), Error> {
+    let Some((exchange, key)) = declared.dead_letter_route() else { return Ok(()) };
+    let (prefix, local) = split_host(name);
+    let target = if exchange.is_empty() { key.unwrap_or(local) } else { exchange };
+
+    broker.cx.access.authorize(user, Right::Receive, name)?;
+    broker.cx.access.authorize(user, Right::Send, &[prefix, target].concat())?;
+    Ok(())
 }
 
 /// A queue that another protocol has created counts as one without arguments.
@@ -272,7 +287,8 @@ impl Declarations {
                     self.tasks.values().filter(|task| task.client == Some(from)).map(|task| task.name.clone());
                 let owned = broker.topology.exchanges().owned_by(link.connection.0).flat_map(QueueName::new);
                 for name in Vec::from_iter(owned.chain(declaring)) {
-                    self.add(broker, Task::new(name, QueueAction::Release(Some(link.connection.0))));
+                    let task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
+                    self.add(broker, Task { closed_on: Some(link.shard).filter(|shard| *shard != REGISTRY), ..task });
                 }
                 answer(broker, from, Ok(Census::default()), true);
             }
@@ -319,6 +335,11 @@ impl Declarations {
             let name = task.name.clone();
             match step {
                 Ok(Step::AwaitCreation) => return,
+                Ok(Step::AwaitMail(shard)) => {
+                    task.closed_on = None;
+                    let owner = find(broker, &name).map_or(REGISTRY, |queue| broker.cx.outbox.owner(queue));
+                    return broker.cx.outbox.send(shard, AgentMail::Trail { task: id, next: Some(owner) }.into());
+                }
                 Ok(Step::Call(call)) => {
                     let nodes = Vec::from_iter(broker.cx.members.others.keys().copied().chain([broker.env().id]));
                     let (timeout_ms, payload) = (
@@ -345,6 +366,17 @@ impl Declarations {
             self.order.remove(&(name.clone(), id));
             let Some(next) = self.first_of(&name) else { return };
             (id, step) = (next, self.tasks[&next].begin(broker, next));
+        }
+    }
+
+    /// Mail keeps its order between two shards, so what follows a connection's mail to a queue finds that mail handled.
+    pub(super) fn on_trail(&mut self, broker: &mut Broker<'_>, task: u64, next: Option<ShardId>) {
+        if next.is_some() || broker.cx.shard() != REGISTRY {
+            return broker.cx.outbox.send(next.unwrap_or(REGISTRY), AgentMail::Trail { task, next: None }.into());
+        }
+        if let Some(waiting) = self.tasks.get(&task) {
+            let step = waiting.begin(broker, task);
+            self.advance(broker, task, step);
         }
     }
 

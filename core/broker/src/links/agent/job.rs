@@ -6,10 +6,12 @@ use crate::content::classic::{Purpose, Stamp, copy_scheduled, envelope, open_env
 use crate::content::schedule::{JOB_ID, Schedule};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::links::{LARGE_FROM_BYTES, Publish};
+use crate::links::{Broker, LARGE_FROM_BYTES, Publish};
 use crate::mail::Principal;
+use crate::topology::StoredUser;
 use bytes::Bytes;
-use packhorse_lane::wire::Wire;
+use packhorse_access::Access;
+use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_model::{Address, Head, QueueName, SCHEDULER_QUEUE};
 use std::sync::Arc;
 
@@ -21,8 +23,10 @@ pub(super) const MAX_CONTENT_BYTES: usize = LARGE_FROM_BYTES - (64 << 10);
 packhorse_lane::wire_struct! {
     pub(in crate::links) struct Job {
         pub(super) id: String,
-        pub(super) owner: Option<String>,
-        pub(super) destinations: Vec<String>,
+        /// The name of the user who sent the message.
+        owner: Option<String>,
+        /// Qualified addresses.
+        destinations: Vec<String>,
         schedule: Schedule,
         ttl_ms: u64,
         /// The deliveries so far.
@@ -31,7 +35,34 @@ packhorse_lane::wire_struct! {
         due_ms: u64,
         pub(super) head: Head,
         pub(super) content: Bytes,
+        origin: Origin,
     }
+}
+
+/// What tells a job's user and virtual hosts from later ones of the same names. Earlier releases stored none of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Origin {
+    user: Option<StoredUser>,
+    /// For each destination.
+    host_generations: Vec<u64>,
+}
+
+impl Wire<'_> for Origin {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.user.put(out);
+        self.host_generations.put(out);
+    }
+
+    fn get(input: &mut &[u8]) -> Result<Origin, Malformed> {
+        if input.is_empty() {
+            return Ok(Origin::default());
+        }
+        Ok(Origin { user: Wire::get(input)?, host_generations: Wire::get(input)? })
+    }
+}
+
+fn host_generations(broker: &Broker<'_>, destinations: &[Address]) -> Vec<u64> {
+    destinations.iter().map(|address| broker.topology.hosts().generation(address.name().as_str())).collect()
 }
 
 impl Job {
@@ -40,7 +71,7 @@ impl Job {
     }
 
     pub(in crate::links) fn new(
-        cx: &mut Context,
+        broker: &mut Broker<'_>,
         user: &Principal,
         to: &[Address],
         schedule: Schedule,
@@ -53,6 +84,9 @@ impl Job {
             );
             return Err(Error::new(ErrorKind::Invalid, text));
         };
+
+        let origin = Origin { user: StoredUser::of(user), host_generations: host_generations(broker, to) };
+        let cx = &mut *broker.cx;
         Ok(Job {
             id: format!("{ID_PREFIX}{:016x}{:016x}", cx.random(), cx.random()),
             owner: user.user().map(Arc::to_string),
@@ -63,11 +97,47 @@ impl Job {
             schedule,
             head: message.head,
             content: Bytes::copy_from_slice(content),
+            origin,
         })
     }
 
     pub(super) fn read(content: &[u8]) -> Option<Job> {
         Job::get(&mut open_envelope(content)?).ok().filter(|job| !job.destinations.is_empty())
+    }
+
+    /// Returns the user who sent the message, unless that was removed. A job without one is the broker's own.
+    pub(super) fn owner(&self, access: &Access) -> Option<Principal> {
+        match (&self.origin.user, &self.owner) {
+            (Some(user), _) => user.principal(access),
+            (None, Some(name)) => access.principal(name),
+            (None, None) => Some(Principal::System),
+        }
+    }
+
+    pub(super) fn belongs_to(&self, access: &Access, user: &Principal) -> bool {
+        let has_name = self.owner.is_some() && self.owner.as_deref() == user.user().map(|name| &**name);
+        // Only the broker's own users can be removed and added again.
+        has_name && (matches!(user, Principal::External(_)) || self.owner(access).is_some())
+    }
+
+    /// Returns the destinations whose virtual hosts have not been deleted.
+    pub(super) fn live_destinations(&self, broker: &Broker<'_>) -> Vec<Address> {
+        let mut live = Vec::new();
+        for (index, text) in self.destinations.iter().enumerate() {
+            let generation = self.origin.host_generations.get(index).copied().unwrap_or(0);
+            if let Ok(address) = Address::parse(text)
+                && !broker.topology.hosts().has_ended(broker.cx, address.name().as_str(), generation)
+            {
+                live.push(address);
+            }
+        }
+        live
+    }
+
+    /// `destinations` must be some of [`Job::live_destinations`], and at least one.
+    pub(super) fn keep_destinations(&mut self, broker: &Broker<'_>, destinations: &[Address]) {
+        self.destinations = destinations.iter().map(Address::qualified).collect();
+        self.origin.host_generations = host_generations(broker, destinations);
     }
 
     /// Returns the message that stores the job. It is persistent even if the deliveries are not.

@@ -117,16 +117,21 @@ impl JobSearch {
         let (Query::BrowseJobs { due } | Query::RemoveJobs { due, .. }) = query else { return None };
         let ((queue, address), content) = (scheduled.last()?, message.content.as_ref()?);
         (due.0..=due.1).contains(&(broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0))).then_some(())?;
-        let (id, owner, destinations) = if *address == Job::queue() {
+        let (id, is_own, destinations) = if *address == Job::queue() {
             let job = Job::read(content)?;
+            let is_own = job.belongs_to(&broker.cx.access, user);
+            let destinations = job.live_destinations(broker);
+            if destinations.is_empty() {
+                return None;
+            }
             (message.head, message.bytes, message.content) = (job.head, job.content.len() as u64, Some(job.content));
-            (job.id, job.owner, job.destinations)
+            (job.id, is_own, destinations)
         } else if message.deliveries == 0 && message.due_in_ms.is_some() && states_delay(&message.head, content) {
             let node = hex(broker.cx.storage.broker_id());
             (
                 format!("{DELAY_PREFIX}{node}-{queue}-{}-{}", message.sequence, message.head.arrived_ms),
-                None,
-                vec![address.qualified()],
+                false,
+                vec![address.clone()],
             )
         } else {
             return None;
@@ -135,7 +140,6 @@ impl JobSearch {
         if wanted.is_some_and(|wanted| wanted != id && message.jms_id().as_deref() != Some(wanted)) {
             return None;
         }
-        let is_own = owner.is_some() && owner.as_deref() == user.user().map(|name| &**name);
         if !is_own && !destinations.iter().all(|address| is_allowed(broker, user, address, removes)) {
             if wanted.is_some() {
                 self.failure =
@@ -147,7 +151,8 @@ impl JobSearch {
             let content = message.content?;
             let content =
                 if content.len() <= MAX_CONTENT_BYTES { &content } else { &content[..fields_length(&content)?] };
-            let purpose = Purpose::Browse(Target::parse(&destinations[0], false));
+            let destination = destinations[0].qualified();
+            let purpose = Purpose::Browse(Target::parse(&destination, false));
             replies.reply(broker, &self.reply_to, |stamp| copy_scheduled(&message.head, content, &id, stamp, purpose));
         }
         removes.then_some(message.sequence)
@@ -155,8 +160,11 @@ impl JobSearch {
 }
 
 /// A consumer of a queue could take the message anyway, but a subscriber of a topic only its own copy.
-fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &str, removes: bool) -> bool {
-    let Ok(address) = Address::parse(address) else { return false };
+fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes: bool) -> bool {
+    if broker.topology.check_exclusive_user(broker.cx, user, address.name().as_str()).is_err() {
+        return false;
+    }
+
     let has = |right| broker.cx.access.rights(user, address.name().as_str()).contains(right);
     super::statistics::is_visible(broker, user, address.name().as_str())
         && if removes {

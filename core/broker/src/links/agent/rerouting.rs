@@ -1,26 +1,53 @@
-//! Publishes the dead letters in [`REROUTING_QUEUE`] to the exchanges that their queues name.
+//! Publishes the messages of a system queue to exchanges: dead letters, and delayed messages that are due.
 //!
-//! A letter is acknowledged once all of its copies are stored. They have a duplicate id, so a crash in between adds none.
+//! A message is acknowledged once all of its copies are stored. They have a duplicate id, so a crash in between adds none.
 
-use super::{REROUTING_LINK, Sender};
-use crate::content::amqp091::{Buffers, Death, Envelope, deaths, describe};
-use crate::content::stomp::Outgoing;
-use crate::content::{is_standard, needs_conversion, to_amqp10};
-use crate::error::{Error, ErrorKind, Throttle};
+use super::{DELAY_LINK, REROUTING_LINK, Sender, dead_letters, delayed};
+use crate::content::{needs_conversion, to_amqp10};
+use crate::error::{Error, Throttle};
 use crate::links::relay::Addressee;
-use crate::links::{Broker, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN, UNCONVERTIBLE};
-use crate::mail::{Answer, CloseReason, Deliver, Pacing, Payload, Principal, REGISTRY, Request, Subscription};
+use crate::links::{Broker, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
+use crate::mail::{Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, Content, ContentFormat, DuplicateId, Head, HeadFlags, Identity, Outcome, QueueId, QueueName,
-    REROUTING_QUEUE, Reason, SortedMap, split_host,
+    Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId, REROUTING_QUEUE, SortedMap,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
 
 /// Maximum letters whose bodies wait here.
 const WINDOW: u64 = 32;
+
+/// The kind of messages that a [`Rerouter`] publishes. Below, both kinds are called letters.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    DeadLetters,
+    Delayed,
+}
+
+impl Source {
+    fn queue(self) -> &'static str {
+        match self {
+            Source::DeadLetters => REROUTING_QUEUE,
+            Source::Delayed => DELAY_QUEUE,
+        }
+    }
+
+    fn link(self) -> LinkRef {
+        match self {
+            Source::DeadLetters => REROUTING_LINK,
+            Source::Delayed => DELAY_LINK,
+        }
+    }
+
+    fn noun(self) -> &'static str {
+        match self {
+            Source::DeadLetters => "dead letter",
+            Source::Delayed => "delayed message",
+        }
+    }
+}
 
 /// The progress in copying the file of the first waiting letter.
 #[derive(Default)]
@@ -30,6 +57,7 @@ struct Copying {
 }
 
 pub(super) struct Rerouter {
+    kind: Source,
     source: Option<(QueueId, Option<ConsumerId>)>,
     is_stopped: bool,
     waiting: VecDeque<Deliver>,
@@ -43,9 +71,10 @@ pub(super) struct Rerouter {
     logged: Throttle,
 }
 
-impl Default for Rerouter {
-    fn default() -> Rerouter {
+impl Rerouter {
+    pub(super) fn new(kind: Source) -> Rerouter {
         Rerouter {
+            kind,
             source: None,
             is_stopped: false,
             waiting: VecDeque::new(),
@@ -53,22 +82,20 @@ impl Default for Rerouter {
             taken: 0,
             taken_before: 0,
             published: SortedMap::new(),
-            sender: Sender::new(REROUTING_LINK),
+            sender: Sender::new(kind.link()),
             logged: Throttle::default(),
         }
     }
-}
 
-impl Rerouter {
     pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
-        if let Some(queue) = broker.topology.directory().by_name(REROUTING_QUEUE).map(|queue| queue.id)
+        if let Some(queue) = broker.topology.directory().by_name(self.kind.queue()).map(|queue| queue.id)
             && self.source.is_none_or(|(current, _)| current != queue)
             && broker.cx.shard() == REGISTRY
         {
             self.forget_letters(broker);
             self.source = Some((queue, None));
             let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
-            broker.request(queue, Request::Subscribe { from: REROUTING_LINK, subscription, options: Box::default() });
+            broker.request(queue, Request::Subscribe { from: self.kind.link(), subscription, options: Box::default() });
         }
     }
 
@@ -123,7 +150,7 @@ impl Rerouter {
             match self.waiting.front() {
                 Some(&Deliver { content: Content::Large { id, length }, .. }) => {
                     let start = self.copying.offset;
-                    broker.load_chunk(REROUTING_LINK, id, start..length.min(start + LARGE_FROM_BYTES as u64));
+                    broker.load_chunk(self.kind.link(), id, start..length.min(start + LARGE_FROM_BYTES as u64));
                     self.copying.is_reading = true;
                 }
                 Some(letter) => self.pass_on(broker, letter.body.clone()),
@@ -180,20 +207,13 @@ impl Rerouter {
             {
                 (part, letter.head.format) = (converted, ContentFormat::Amqp10);
             }
-            let timing = HeadFlags::DELAYED
-                .with(HeadFlags::ABSOLUTE_EXPIRY)
-                .with(HeadFlags::TTL_IMPLIED)
-                .with(HeadFlags::TTL_IN_SECONDS);
-            letter.head = Head {
-                arrived_ms: broker.cx.broker_ms(),
-                ttl_ms: 0,
-                flags: letter.head.flags.without(timing),
-                ..letter.head
-            };
+            letter.head.arrived_ms = broker.cx.broker_ms();
+            letter.head.flags = letter.head.flags.without(HeadFlags::DELAYED);
             part = self.address(broker, letter, part)?;
         }
         let (Sender { producer, txns, .. }, mut payload) = (&mut self.sender, Payload::Slice(&part));
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
+            let part = if is_first { producer.mark_upload(broker, part.clone()) } else { part.clone() };
             part.chunks(LARGE_FROM_BYTES).try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;
             if !is_last {
                 return Ok(None);
@@ -215,64 +235,23 @@ impl Rerouter {
 
     /// Chooses a letter's queues, and returns the start of its new content.
     fn address(&mut self, broker: &mut Broker<'_>, letter: &mut Deliver, start: Bytes) -> Result<Bytes, Error> {
-        let history = letter.overlay.as_ref().and_then(|overlay| overlay.dead_letter.as_ref());
-        let (queue, reason) = history.map_or(("", Reason::Refused), |it| (it.address.as_str(), it.reason));
-        let is_routine = !matches!(reason, Reason::BrokerCrash | Reason::Refused)
-            && history.is_some_and(|it| !it.detail.starts_with(UNCONVERTIBLE));
-        let declared = broker.topology.exchanges().queues().get(queue).filter(|_| is_routine).cloned();
-        let (prefix, queue) = split_host(queue);
-        let (head, mut buffers, producer) = (letter.head, Buffers::default(), &mut self.sender.producer);
-        let message @ (mut to, properties) = describe(&Outgoing::fields(&head, &start), queue, &mut buffers);
-        // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
-        let mut fallback = Some(Addressee::Several(vec![Address::Queue(QueueName::new(
-            &[prefix, &broker.cx.config.dead_letter_queue].concat(),
-        )?)]));
-        let route = declared.as_ref().and_then(|it| it.dead_letter_route());
-        to = route.map_or(to, |(exchange, key)| Envelope { exchange, key: key.unwrap_or(to.key) });
-        let death = Death { queue, reason, message, wall_ms: broker.cx.wall_ms() };
-        let content = if is_standard(&head) { death.record(&start, to).into() } else { start.clone() };
-        let creator = declared.as_ref().and_then(|it| {
-            it.creator.as_ref().map_or(Some(Principal::System), |name| broker.cx.access.principal_from_node(name))
-        });
-        if declared.is_some() && route.is_none() {
-            broker.cx.record_unrouted(queue, "there is no dead-letter exchange for the queue");
-            fallback = Some(Addressee::Routed(Vec::new()));
-        } else if let Some(creator) = creator.filter(|it| {
-            to.exchange.is_empty()
-                || broker
-                    .cx
-                    .access
-                    .authorize(it, packhorse_access::Right::Send, &[prefix, to.exchange].concat())
-                    .is_ok()
-        }) {
-            let mut buffers = Buffers::default();
-            let headers =
-                describe(&Outgoing::fields(&head, &content), queue, &mut buffers).1.headers.unwrap_or_default();
-            // A cycle in which no consumer takes part would never end.
-            let mut avoided = Vec::from_iter(
-                deaths(headers).take_while(|(_, reason, _)| *reason != "rejected").map(|(queue, ..)| queue),
-            );
-            avoided.extend((reason != Reason::Rejected).then_some(queue));
-            producer.user = if to.exchange.is_empty() { creator } else { Principal::System };
-            match producer.address_exchange(broker, (prefix, to), headers, &avoided) {
-                Ok(routing) if routing.copies > 0 => fallback = None,
-                Err(error) if error.kind == ErrorKind::NotJoined => return Err(error),
-                _ => {}
-            }
-            producer.user = Principal::System;
+        let overlay = letter.overlay.as_deref();
+        let producer = &mut self.sender.producer;
+
+        let has_lost_host = match self.kind {
+            Source::DeadLetters => overlay.is_some_and(|overlay| dead_letters::has_lost_host(broker, overlay)),
+            Source::Delayed => delayed::has_lost_host(broker, &start),
+        };
+        if has_lost_host {
+            broker.cx.record_unrouted(self.kind.queue(), "a message of a deleted virtual host was in the queue");
+            producer.address_next(Addressee::Routed(Vec::new()));
+            return Ok(start);
         }
-        if let (Some(relay), Some(_)) = (&mut producer.relay, &fallback) {
-            relay.next = fallback;
+
+        match self.kind {
+            Source::DeadLetters => dead_letters::address(broker, producer, overlay, &mut letter.head, start),
+            Source::Delayed => delayed::address(broker, producer, &mut letter.head, start),
         }
-        if is_standard(&head) {
-            let flags = if properties.priority.is_some() {
-                head.flags.with(HeadFlags::PRIORITY_SAID)
-            } else {
-                head.flags.without(HeadFlags::PRIORITY_SAID)
-            };
-            letter.head = Head { priority: properties.priority.unwrap_or(4), flags, ..head };
-        }
-        Ok(content)
     }
 
     fn settle(&mut self, broker: &mut Broker<'_>, tag: u64, result: Result<(), Error>) {
@@ -281,7 +260,8 @@ impl Rerouter {
             && self.logged.admit(error.kind, broker.mono_ms())
         {
             broker.cx.outbox.warn(format!(
-                "a dead letter cannot reach its exchange's queues and will be tried again: {}",
+                "a {} cannot reach its exchange's queues and will be tried again: {}",
+                self.kind.noun(),
                 error.text
             ));
         }

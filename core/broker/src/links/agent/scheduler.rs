@@ -8,6 +8,7 @@ use crate::links::{Broker, RETURN_SEEN};
 use crate::mail::{
     Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription, TxnHandle,
 };
+use packhorse_access::Right;
 use packhorse_model::{Address, Content, Outcome, QueueId};
 use packhorse_queue::{ConsumerId, DeliveryKey};
 use packhorse_txn::{Cause, Part};
@@ -135,11 +136,31 @@ impl Scheduler {
             settle(broker, Outcome::Reject { detail: "the message is not a schedule".into() });
             return Ok(());
         };
-        job.destinations.retain(|address| !has_ended(broker, address));
-        if job.destinations.is_empty() {
+
+        let owner = if broker.cx.access.is_open() { Some(Principal::System) } else { job.owner(&broker.cx.access) };
+        let mut kept = Vec::new();
+        let mut reachable = Vec::new();
+        for address in job.live_destinations(broker) {
+            match examine(broker, owner.as_ref(), &address) {
+                Destination::Ended => continue,
+                Destination::Reachable => reachable.push(address.qualified()),
+                Destination::Missing => {}
+            }
+            kept.push(address);
+        }
+
+        let Some(first) = kept.first() else {
+            broker.cx.record_unrouted(&job.id, "no destination is left for the schedule");
             settle(broker, Outcome::Acknowledge);
             return Ok(());
+        };
+        if reachable.is_empty() {
+            settle(broker, RETURN_SEEN);
+            let text = format!("there is no {} \"{}\", and its sender may not create it", first.kind(), first.name());
+            return Err(Error::new(ErrorKind::NotFound, text));
         }
+        job.keep_destinations(broker, &kept);
+
         let txn = Some(
             broker
                 .begin_own(&mut self.sender.txns, "packhorse.scheduler")
@@ -148,10 +169,9 @@ impl Scheduler {
         self.firing = Some(Firing { queue, key, txn, has_failed: false });
         let producer = &mut self.sender.producer;
         producer.user = Principal::System;
-        broker.address_composite(producer, &job.destinations)?;
+        broker.address_composite(producer, &reachable)?;
         // A missing destination counts against the owner's limit.
-        producer.user =
-            job.owner.as_ref().and_then(|name| broker.cx.access.principal(name)).unwrap_or(Principal::System);
+        producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
         let Some(next) = job.successor(broker.cx.wall_ms()) else { return Ok(()) };
         self.sender
@@ -181,11 +201,30 @@ impl Scheduler {
     }
 }
 
-/// Returns whether an address is a temporary destination that is gone.
-fn has_ended(broker: &Broker<'_>, address: &str) -> bool {
-    Address::parse(address).is_ok_and(|address| address.name().is_temporary())
-        && broker
-            .addresses()
-            .find_recipient(&Principal::System, address, false)
-            .is_err_and(|it| it.kind == ErrorKind::NotFound)
+/// What a job can do with one of its destinations.
+enum Destination {
+    /// It exists, or the job's owner may create it.
+    Reachable,
+    /// The owner may send there as soon as somebody else creates it.
+    Missing,
+    /// It is gone, and the job has no claim on a later one of that name.
+    Ended,
+}
+
+fn examine(broker: &Broker<'_>, owner: Option<&Principal>, address: &Address) -> Destination {
+    if address.name().is_temporary() {
+        let found = broker.addresses().find_recipient(&Principal::System, &address.qualified(), false);
+        let is_gone = found.is_err_and(|error| error.kind == ErrorKind::NotFound);
+        return if is_gone { Destination::Ended } else { Destination::Reachable };
+    }
+    if broker.topology.id_of(address).is_some() {
+        return Destination::Reachable;
+    }
+
+    let rights = owner.map(|user| broker.cx.access.rights(user, address.name().as_str())).unwrap_or_default();
+    match (rights.contains(Right::Send), rights.contains(Right::Create)) {
+        (true, true) => Destination::Reachable,
+        (true, false) => Destination::Missing,
+        (false, _) => Destination::Ended,
+    }
 }

@@ -3,6 +3,7 @@
 //! Each copy takes the ordinary publish path. Outside the sender's transaction, several copies share one of the broker's
 //! own. A link has one such transaction at a time, which keeps its order, and the next one takes all that have waited.
 
+use super::routed::{delay_queue, without_delay};
 use super::{Backlogged, Plan, Producer, Publish, Published};
 use crate::content::MessageFields;
 use crate::content::schedule::Schedule;
@@ -13,7 +14,7 @@ use crate::links::tallies::CREDIT_TAG;
 use crate::links::{Broker, TxnWork};
 use crate::mail::{Answer, LinkRef, Pacing, Payload, Principal, Receipt, Request, STORE_OUTBOX, TxnHandle};
 use crate::topology::Route;
-use packhorse_model::{Address, DuplicateId, Identity, LargeId};
+use packhorse_model::{Address, DuplicateId, Identity, LargeId, is_system_queue};
 use packhorse_txn::Cause;
 use std::cell::LazyCell;
 use std::collections::VecDeque;
@@ -38,6 +39,8 @@ pub(super) struct Copies {
     /// For a large message, the files of all copies but one.
     pub(super) files: Vec<LargeId>,
     state: State,
+    /// The head has the delay of an exchange, which is only for the copy in the queue of delayed messages.
+    has_delayed_copy: bool,
 }
 
 impl Copies {
@@ -95,7 +98,7 @@ impl Broker<'_> {
         }
     }
 
-    fn addresses_of(&self, to: &Addressee) -> Vec<Address> {
+    pub(in crate::links) fn addresses_of(&self, to: &Addressee) -> Vec<Address> {
         match to {
             Addressee::One(to) => Vec::from_iter(self.address_of(to)),
             Addressee::Several(addresses) => addresses.clone(),
@@ -103,6 +106,7 @@ impl Broker<'_> {
             Addressee::Routed(routes) => {
                 routes.iter().filter_map(|route| self.topology.address_of(route.queue)).collect()
             }
+            Addressee::Delayed(delayed) => delayed.addresses(self),
             Addressee::Exchange(to) => self.addresses().possible_queues(&to.0, &to.1),
         }
     }
@@ -120,6 +124,10 @@ impl Broker<'_> {
 impl Producer {
     /// Returns how many queues may get the message that is arriving.
     pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
+        if let Some(delayed) = self.relay.as_ref().and_then(|relay| relay.delayed_upload.as_ref()) {
+            return broker.topology.forwarding().expand(&delayed.addresses(broker), |_| None).len();
+        }
+
         let own = Addressee::One(Recipient::Found(self.route));
         let sources = broker.addresses_of(
             self.relay.as_ref().and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref())).unwrap_or(&own),
@@ -137,8 +145,9 @@ impl Producer {
         if let Some(schedule) = Schedule::repeating(&message.head, self.fields_of(message), broker.cx.now.wall_ms)
             && let sources = broker.addresses_of(&to)
             && !sources.is_empty()
+            && !sources.contains(&delay_queue())
         {
-            let job = Job::new(broker.cx, &self.user, &sources, schedule, message)?;
+            let job = Job::new(broker, &self.user, &sources, schedule, message)?;
             let (head, content) = job.entry(broker.cx);
             (message.head, message.payload) = (head, Payload::Shared(content.into()));
             return self.plan_copies(broker, &sources, vec![Job::queue()], message);
@@ -169,7 +178,7 @@ impl Producer {
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
         let find = |address: Address| {
-            let is_named = sources.contains(&address);
+            let is_named = sources.contains(&address) && !is_system_queue(address.name().as_str());
             Ok((broker.topology.resolve(&address)?.map_or(Recipient::Missing(address), Recipient::Found), is_named))
         };
         let targets: Vec<_> = targets.into_iter().map(find).collect::<Result<_, Error>>()?;
@@ -185,7 +194,8 @@ impl Producer {
             // The link's credit does not follow these queues, so they use their overflow allowance.
             message.pacing = Pacing::Refusable;
         }
-        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New })))
+        let has_delayed_copy = message.head.due_ms().is_some() && sources.contains(&delay_queue());
+        Ok(Plan::Copies(Box::new(Copies { targets, files, state: State::New, has_delayed_copy })))
     }
 
     /// Only its own queue knows a producer's numbers, and two sources may use the same duplicate id for different
@@ -289,7 +299,13 @@ impl Producer {
             let length = message.payload.length();
             let payload = files.pop().map_or_else(|| message.payload.clone(), |id| Payload::Large { id, length });
             txns.may_be_blocked |= route.limited;
-            let next = broker.publish_now(self, route, txns, Publish { payload, txn, ..*message });
+
+            let mut head = message.head;
+            if copies.has_delayed_copy && broker.topology.address_of(route.queue) != Some(delay_queue()) {
+                head = without_delay(head, broker.cx.broker_ms());
+            }
+
+            let next = broker.publish_now(self, route, txns, Publish { head, payload, txn, ..*message });
             if !matches!(result, Published::Refused(_)) {
                 result = next;
             }

@@ -3,18 +3,23 @@
 //! As in RabbitMQ, each queue stores its copy by itself, and the confirm waits for all of them. A message that needs more
 //! than that, such as a large one, takes the path of a composite destination.
 
+mod delayed;
+
+pub(in crate::links) use delayed::{delay_queue, without_delay};
+
 use super::{Producer, Publish, Published};
-use crate::content::amqp091::{Buffers, Envelope, describe, queue_of, readdress};
+use crate::content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
 use crate::content::is_standard;
 use crate::content::stomp::Outgoing;
 use crate::error::{Error, ErrorKind};
-use crate::links::relay::{Addressee, Recipient, Relay};
+use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
 use crate::links::{Addresses, Broker, LARGE_FROM_BYTES, TxnWork};
 use crate::mail::{LinkRef, Pacing, Payload, Principal};
-use crate::topology::{Route, Search, exchange_address, located, missing};
+use crate::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
 use packhorse_access::Right;
-use packhorse_amqp091::{Table, Value};
-use packhorse_model::{Address, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host};
+use packhorse_amqp091::Table;
+use packhorse_model::{Address, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host};
+use std::sync::Arc;
 
 /// The most that the copies of one message add to a batch outside a transaction.
 const MAX_FAN_OUT_BYTES: u64 = 64 << 20;
@@ -36,6 +41,38 @@ fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
     prefix.clone_into(buffer);
     buffer.push_str(name);
     buffer
+}
+
+/// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an address.
+fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
+    let (prefix, exchange) = split_host(exchange);
+    (prefix, Envelope { exchange, key })
+}
+
+/// Returns the headers that exchanges see in a message of another protocol, as a field table.
+fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
+    let mut buffers = Buffers::default();
+    let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
+    properties.headers.unwrap_or_default().0.to_vec()
+}
+
+/// Takes the distinct routes. A single one leaves their memory in place.
+fn take_routes(routes: &mut Vec<Route>) -> Addressee {
+    routes.sort_unstable_by_key(|route| route.queue);
+    routes.dedup_by_key(|route| route.queue);
+    match routes[..] {
+        [route] => Addressee::One(Recipient::Found(route)),
+        _ => Addressee::Routed(std::mem::take(routes)),
+    }
+}
+
+/// Fails if a node that cannot be asked may know a queue or a binding for a message that has no route here.
+fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
+    if broker.cx.network.cluster.is_none() {
+        return Ok(());
+    }
+    let error = broker.cx.not_found("there is no route for the message".into());
+    if error.kind == ErrorKind::NotJoined { Err(error) } else { Ok(()) }
 }
 
 impl Addresses<'_> {
@@ -96,6 +133,15 @@ impl Addresses<'_> {
 }
 
 impl Producer {
+    fn relay_mut(&mut self) -> &mut Relay {
+        self.relay.as_mut().expect("the producer is a relay")
+    }
+
+    /// Sets the destinations of a relay's next message.
+    pub(in crate::links) fn address_next(&mut self, to: Addressee) {
+        self.relay_mut().next = Some(to);
+    }
+
     /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts it if it has none.
     /// All names are those within the virtual host with `prefix`.
     pub(crate) fn address_exchange(
@@ -105,92 +151,156 @@ impl Producer {
         headers: Table<'_>,
         avoided: &[&str],
     ) -> Result<Routing, Error> {
-        let (addresses, Relay { next, search, routes, full_name, .. }) =
-            (broker.addresses(), &mut **self.relay.as_mut().expect("the producer is a relay"));
-        let exchange = qualify(prefix, to.exchange, full_name);
-        addresses.check_exchange(&self.user, exchange)?;
-        let lists = headers.iter().filter(|(name, _)| matches!(*name, "CC" | "BCC"));
-        let mut all = Vec::from_iter(lists.flat_map(|(_, list)| list.items()).filter_map(Value::as_text));
-        if all.len() >= MAX_KEYS {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                format!("CC and BCC must have fewer than {MAX_KEYS} routing keys, got {}", all.len()),
-            ));
-        }
-        all.extend((!all.is_empty()).then_some(to.key));
-        let (keys, mut delays) = (if all.is_empty() { &[to.key] } else { &all[..] }, false);
-        routes.clear();
-        let mut add = |queue: &str| {
-            let (own, local) = split_host(queue);
-            routes.extend(addresses.route_to(queue).filter(|_| own == prefix && !avoided.contains(&local)));
+        let chosen = self.choose_queues(broker, (prefix, to), headers, avoided)?;
+        let copies = match &chosen {
+            Addressee::Routed(routes) => routes.len(),
+            Addressee::Delayed(delayed) => delayed.undelayed.len() + 1,
+            _ => 1,
         };
-        if !to.exchange.is_empty() {
-            delays = addresses.topology.exchanges().route(exchange, keys, Some(headers), search, add);
-        } else if Temporary::parse(queue_of(to.key)).is_some() {
-            match addresses.find_addressee(&self.user, queue_of(to.key), false) {
-                Err(Error { kind: ErrorKind::NotFound, .. }) => {}
-                found => return found.map(|found| *next = Some(found)).map(|()| Routing { copies: 1, delay_ms: 0 }),
-            }
-        } else {
-            for key in keys {
-                let queue = qualify(prefix, key, full_name);
-                addresses.cx.access.authorize(&self.user, Right::Send, queue).map(|()| add(queue))?;
-            }
-        }
-        routes.sort_unstable_by_key(|route| route.queue);
-        routes.dedup_by_key(|route| route.queue);
-        let copies = routes.len();
+
         if copies == 0 {
             // The agent keeps a dead letter that has no route.
             if self.link.connection != crate::mail::AGENT || self.user != Principal::System {
-                broker.cx.record_unrouted(qualify(prefix, to.exchange, full_name), "no queue matches at the exchange");
+                let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
+                broker.cx.record_unrouted(exchange, "no queue matches at the exchange");
             }
-            // A node that cannot be asked may know a queue or a binding for it.
-            if broker.cx.network.cluster.is_some()
-                && let error @ Error { kind: ErrorKind::NotJoined, .. } =
-                    broker.cx.not_found("there is no route for the message".into())
-            {
-                return Err(error);
-            }
+            check_unroutable(broker)?;
         }
-        *next = Some(if copies == 1 {
-            Addressee::One(Recipient::Found(routes[0]))
-        } else {
-            Addressee::Routed(std::mem::take(routes))
-        });
-        let delay = delays.then(|| headers.get("x-delay")).flatten();
-        let delay_ms = match delay {
-            Some(Value::F64(ms)) => ms as i64,
-            Some(Value::F32(ms)) => ms as i64,
-            other => other.and_then(|it| it.as_integer().or_else(|| it.as_text()?.parse().ok())).unwrap_or(0),
-        };
-        Ok(Routing { copies, delay_ms: delay_ms.max(0).cast_unsigned() })
+
+        self.address_next(chosen);
+        Ok(Routing { copies, delay_ms: 0 })
     }
 
-    /// Routes a message of another protocol, if its address is an exchange. It has no way to return, so it must be routable.
+    fn choose_queues(
+        &mut self,
+        broker: &Broker<'_>,
+        (prefix, to): (&str, Envelope<'_>),
+        headers: Table<'_>,
+        avoided: &[&str],
+    ) -> Result<Addressee, Error> {
+        let addresses = broker.addresses();
+        let Relay { search, routes, full_name, .. } = &mut **self.relay.as_mut().expect("the producer is a relay");
+        let exchange = qualify(prefix, to.exchange, full_name);
+        addresses.check_exchange(&self.user, exchange)?;
+
+        let mut all_keys = Vec::from_iter(routing_keys(headers));
+        if all_keys.len() >= MAX_KEYS {
+            let text = format!("CC and BCC must have fewer than {MAX_KEYS} routing keys, got {}", all_keys.len());
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        if !all_keys.is_empty() {
+            all_keys.push(to.key);
+        }
+        let keys = if all_keys.is_empty() { &[to.key] } else { &all_keys[..] };
+
+        routes.clear();
+        let mut add = |queue: &str| {
+            let (own_prefix, local) = split_host(queue);
+            if own_prefix == prefix && !avoided.contains(&local) {
+                routes.extend(addresses.route_to(queue));
+            }
+        };
+
+        if to.exchange.is_empty() && Temporary::parse(queue_of(to.key)).is_some() {
+            return match addresses.find_addressee(&self.user, queue_of(to.key), false) {
+                Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(Addressee::Routed(Vec::new())),
+                found => found,
+            };
+        }
+        if to.exchange.is_empty() {
+            for key in keys {
+                let queue = qualify(prefix, key, full_name);
+                addresses.cx.access.authorize(&self.user, Right::Send, queue)?;
+                add(queue);
+            }
+            return Ok(take_routes(routes));
+        }
+
+        let mut holders = Vec::new();
+        let holds = |exchange: &str| {
+            let is_delayed = delayed::requested_delay_ms(headers) > 0;
+            if is_delayed {
+                holders.push(exchange.to_owned());
+            }
+            is_delayed
+        };
+        addresses.topology.exchanges().route_until(exchange, keys, Some(headers), search, add, holds);
+        if holders.is_empty() {
+            return Ok(take_routes(routes));
+        }
+
+        let route = DelayedRoute {
+            host_generation: addresses.topology.hosts().generation(exchange),
+            delay_ms: delayed::requested_delay_ms(headers),
+            exchanges: holders,
+            keys: keys.iter().map(ToString::to_string).collect(),
+        };
+        routes.sort_unstable_by_key(|route| route.queue);
+        routes.dedup_by_key(|route| route.queue);
+        Ok(Addressee::Delayed(Arc::new(Delayed { route, undelayed: std::mem::take(routes) })))
+    }
+
+    /// Sets the destinations of a relay's next message, which has waited at delayed exchanges. Counts it if it has none.
+    pub(in crate::links) fn address_due(
+        &mut self,
+        broker: &mut Broker<'_>,
+        route: &DelayedRoute,
+        headers: Table<'_>,
+    ) -> Result<(), Error> {
+        let mut routes = self.routes_after_delay(broker, route, headers);
+        if routes.is_empty() {
+            check_unroutable(broker)?;
+            broker.cx.record_unrouted(&route.exchanges.join(", "), "no queue matches at the delayed exchange");
+        }
+        self.address_next(take_routes(&mut routes));
+        Ok(())
+    }
+
+    fn routes_after_delay(&mut self, broker: &Broker<'_>, route: &DelayedRoute, headers: Table<'_>) -> Vec<Route> {
+        let addresses = broker.addresses();
+        let keys = Vec::from_iter(route.keys.iter().map(String::as_str));
+
+        let mut routes = Vec::new();
+        for exchange in &route.exchanges {
+            let add = |queue: &str| routes.extend(addresses.route_to(queue));
+            addresses.topology.exchanges().route(exchange, &keys, Some(headers), &mut self.relay_mut().search, add);
+        }
+        routes
+    }
+
+    /// Completes the routing of a message for an exchange.
     pub(super) fn resolve_exchange(
         &mut self,
         broker: &mut Broker<'_>,
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Addressee, Error> {
-        let Addressee::Exchange(to) = to else { return Ok(to) };
-        let (prefix, exchange) = split_host(&to.0);
-        let (to, mut buffers) = (Envelope { exchange, key: &to.1 }, Buffers::default());
-        let headers = describe(&Outgoing::fields(&message.head, self.fields_of(message)), "", &mut buffers)
-            .1
-            .headers
-            .unwrap_or_default()
-            .0
-            .to_vec();
-        let Routing { copies, delay_ms } = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
-        let routed = self.relay.as_mut().and_then(|relay| relay.next.take()).filter(|_| copies > 0);
-        message.head.delay_by(delay_ms);
-        let content =
-            message.payload.bytes().filter(|_| is_standard(&message.head)).map(|content| readdress(content, to));
-        if let Some(content) = content.filter(|content| content.len() <= LARGE_FROM_BYTES) {
-            message.payload = Payload::Shared(content.into());
+        let delayed_upload = self.relay.as_mut().and_then(|relay| relay.delayed_upload.take());
+        let is_unmarked_file = message.payload.file().is_some() && delayed_upload.is_none();
+
+        let to = match to {
+            Addressee::Exchange(address) => self.route_foreign(broker, &address, delayed_upload, message)?,
+            to => to,
+        };
+        match to {
+            Addressee::Delayed(_) if is_unmarked_file => {
+                Err(Error::new(ErrorKind::RolledBack, "the routes changed while the message arrived; send it again"))
+            }
+            Addressee::Delayed(delayed) => self.hold_back(broker, delayed, message),
+            to => Ok(to),
         }
+    }
+
+    /// Routes a message of another protocol. It has no way to return, so it must be routable.
+    fn route_foreign(
+        &mut self,
+        broker: &mut Broker<'_>,
+        address: &(String, String),
+        delayed_upload: Option<Arc<Delayed>>,
+        message: &mut Publish<'_>,
+    ) -> Result<Addressee, Error> {
+        let (prefix, to) = envelope_of(address);
+
         if let (Some(Identity::Number(_)), Ok(name)) =
             (message.identity, QueueName::new(&format!("/{:.60}", to.exchange)))
         {
@@ -199,12 +309,32 @@ impl Producer {
         if message.pacing == Pacing::Credit {
             message.pacing = Pacing::Refusable;
         }
-        routed.ok_or_else(|| {
-            Error::new(
-                ErrorKind::NotFound,
-                format!("exchange {:?} has no queue for the routing key {:?}", to.exchange, to.key),
-            )
-        })
+
+        if let Some(delayed) = delayed_upload
+            && message.payload.file().is_some()
+        {
+            broker.addresses().check_exchange(&self.user, &address.0)?;
+            return Ok(Addressee::Delayed(delayed));
+        }
+
+        let headers = headers_of(&message.head, self.fields_of(message));
+        let routing = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
+        let routed = self.relay_mut().next.take().expect("the message was just addressed");
+        if routing.copies == 0 {
+            let text = format!("exchange {:?} has no queue for the routing key {:?}", to.exchange, to.key);
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
+        if is_standard(&message.head)
+            && let Some(content) = message.payload.bytes()
+        {
+            let content = readdress(content, to);
+            // A delayed message is made large if it must be.
+            if content.len() <= LARGE_FROM_BYTES || matches!(routed, Addressee::Delayed(_)) {
+                message.payload = Payload::Shared(content.into());
+            }
+        }
+        Ok(routed)
     }
 
     pub(super) fn may_fan_out(&self, broker: &Broker<'_>, routes: &[Route], message: &Publish<'_>) -> bool {

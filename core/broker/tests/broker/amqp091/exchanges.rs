@@ -1,5 +1,8 @@
 //! Routing, permissions, and the other protocols.
 
+mod dead_letters;
+mod delays;
+
 use super::client::Rabbit;
 use crate::permissions::users;
 use crate::world::each;

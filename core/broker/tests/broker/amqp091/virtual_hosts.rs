@@ -1,9 +1,12 @@
 //! Virtual hosts: separate names, rights and limits.
 
 use super::client::Rabbit;
+use crate::forwarding::rule;
 use crate::permissions::users;
-use crate::world::each;
-use packhorse_broker::{Command, Reply, RoutingCommand, TopicCommand, VirtualHost};
+use crate::schedules::ACTION;
+use crate::world::{World, each};
+use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost};
+use packhorse_model::{REROUTING_QUEUE, SCHEDULER_QUEUE};
 
 pub(crate) fn put_host(name: &str, limit: Option<u32>) -> Command {
     let mut host = VirtualHost::default();
@@ -67,5 +70,100 @@ fn a_host_has_limits_and_its_deletion_ends_its_connections() {
         c.expect(world, "", "320");
         world.ask(put_host("a", Some(1)));
         Rabbit::enter(world, "guest", "a", "").expect(world, "send e - x", "404");
+    });
+}
+
+fn delete_host(name: &str) -> Command {
+    Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(name.into())))
+}
+
+/// Gives a host a dead letter that waits for a full queue, a delayed message and a repeating schedule.
+fn leave_work(world: &mut World, host: &str) -> Rabbit {
+    world.ask(put_host(host, None));
+    let mut c = Rabbit::enter(world, "guest", host, "");
+    c.expect(world, "queue q x-max-length=1 x-overflow=reject-publish; send - q full; queue jobs", "");
+    c.expect(world, "queue source x-message-ttl=1 x-dead-letter-exchange= x-dead-letter-routing-key=q", "");
+    c.expect(world, "exchange later x-delayed-message x-delayed-type=fanout; bind later jobs -", "");
+    c.expect(world, "send - source letter; send later - delayed x-delay=5000", "");
+
+    let schedule = "persistent:true AMQ_SCHEDULED_DELAY:6000 AMQ_SCHEDULED_PERIOD:60000 AMQ_SCHEDULED_REPEAT:3";
+    let send = format!("SEND destination:vhost:{host}.jobs {schedule} receipt:1|job");
+    world.stomp("").expect(world, &send, "RECEIPT 1");
+    world.pass(100);
+    c
+}
+
+#[test]
+fn waiting_messages_end_with_their_host() {
+    for crashes in [false, true] {
+        each(|world| {
+            leave_work(world, "b");
+            leave_work(world, "a").expect(world, "delete q; delete source; delete jobs", "");
+
+            // With a crash, the broker has no time to look for the host's messages.
+            world.hold_store();
+            world.command(0, delete_host("a"));
+            world.command(0, put_host("a", None));
+            world.turn();
+            if crashes {
+                world.flush();
+                world.crash(1);
+            }
+            world.free_store();
+            world.run();
+            if !crashes {
+                assert_eq!([REROUTING_QUEUE, SCHEDULER_QUEUE].map(|queue| world.queue(queue).counters.depth), [1, 1]);
+            }
+
+            let mut tenant = Rabbit::enter(world, "guest", "a", "");
+            tenant.expect(world, "exchange later x-delayed-message x-delayed-type=fanout; queue q; queue jobs", "");
+            tenant.expect(world, "bind later jobs -; consume q; consume jobs", "");
+            let browse = format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r");
+            world.stomp("").expect(world, &browse, "job");
+
+            // New limits do not make a new host.
+            world.ask(put_host("b", Some(9)));
+            let mut neighbor = Rabbit::enter(world, "guest", "b", "");
+            neighbor.drain(world, "q", "full");
+            world.pass(10_000);
+
+            tenant.expect(world, "", "");
+            assert!(!world.exists("vhost:a.DLQ"));
+            neighbor.drain(world, "q", "letter");
+            neighbor.drain(world, "jobs", "delayed job");
+        });
+    }
+}
+
+#[test]
+fn a_host_that_is_created_again_has_waiting_messages_of_its_own() {
+    each(|world| {
+        world.ask(put_host("a", None));
+        world.ask(delete_host("a"));
+        leave_work(world, "a");
+        world.ask(put_host("a", Some(9)));
+        world.restart();
+
+        let mut c = Rabbit::enter(world, "guest", "a", "");
+        c.drain(world, "q", "full");
+        world.pass(10_000);
+        c.drain(world, "q", "letter");
+        c.drain(world, "jobs", "delayed job");
+    });
+}
+
+#[test]
+fn forwarding_rules_end_with_their_host() {
+    each(|world| {
+        world.ask(put_host("a", None));
+        for text in ["vhost:a.# + copies", "in > vhost:a.q", "both + kept vhost:a.r"] {
+            assert!(!matches!(world.ask(rule(text)), Reply::Refused(_)), "{text}");
+        }
+        world.ask(delete_host("a"));
+
+        let reply = world.ask(Command::Topics(TopicCommand::Routing(RoutingCommand::RuleList)));
+        let Reply::Topics(TopicReply::Routing(RoutingReply::Rules(rules))) = reply else { panic!("{reply:?}") };
+        let routes = Vec::from_iter(rules.iter().map(|rule| format!("{} {}", rule.from, rule.to.join(" "))));
+        assert_eq!(routes, ["queue://both queue://kept"]);
     });
 }

@@ -345,3 +345,17 @@ fn the_source_hears_of_a_deletion_only_when_it_is_durable() {
         assert_eq!(mesh.lanes(A).len(), 0);
     });
 }
+
+#[test]
+fn no_bridge_takes_the_messages_of_an_exclusive_queue() {
+    meshes(2, |mesh| {
+        let mut owner = crate::amqp091::client::Rabbit::connect(&mut mesh[B]);
+        owner.expect(&mut mesh[B], "queue private +exclusive; queue shared; send - private x; send - shared y", "");
+
+        mesh.bridge(A, B, |bridge| bridge.direction = BridgeDirection::Pull);
+        mesh.pass(1_000);
+
+        assert_eq!(mesh.depths("shared"), [1, 0]);
+        owner.drain(&mut mesh[B], "private", "x");
+    });
+}

@@ -213,3 +213,38 @@ fn a_wildcard_in_the_topic_of_a_virtual_topics_queue_names_one_queue() {
         });
     }
 }
+
+#[test]
+fn an_exclusive_queue_of_another_connection_cannot_be_removed() {
+    each(|world| {
+        let mut owner = crate::amqp091::client::Rabbit::connect(world);
+        owner.expect(world, "queue q +exclusive; send - q x", "");
+
+        Jms::connect(world, "c").call(world, change(Remove, "q"));
+
+        owner.drain(world, "q", "x");
+    });
+}
+
+#[test]
+fn the_removal_of_a_queue_waits_for_its_dead_letters() {
+    each(|world| {
+        world.fill("q", [7]);
+        let mut jms = Jms::connect(world, "c");
+        let c = world.client("worker");
+        let receiver = world[c].receiver("q", 1);
+        world.run();
+
+        // The dead-letter queue is created for its first letter, which takes a flush.
+        world.hold_store();
+        world[c].reject(receiver, 0, "amqp:decode-error", "");
+        world[c].close();
+        world.run();
+        let removal = jms.request(world, change(Remove, "q"));
+        world.run();
+        world.free_store();
+
+        assert_eq!(jms.result(world, removal), OK);
+        assert_eq!((world.exists("q"), world.counts("DLQ").0), (false, 1));
+    });
+}

@@ -1,0 +1,131 @@
+//! Messages that reach a delayed exchange. They wait in [`DELAY_QUEUE`] with a [`DelayedRoute`] in their content, and
+//! the agent routes them when they are due.
+
+use super::super::{Producer, Publish};
+use crate::content::amqp10::opaque_head;
+use crate::content::amqp091::{DELAY_HEADER, Mark, readdress};
+use crate::content::schedule::Schedule;
+use crate::error::{Error, ErrorKind};
+use crate::links::relay::{Addressee, Delayed};
+use crate::links::{Broker, LARGE_FROM_BYTES};
+use crate::mail::Payload;
+use crate::topology::DelayedRoute;
+use bytes::Bytes;
+use packhorse_amqp091::{Table, Value};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, DELAY_QUEUE, DuplicateId, Head, HeadFlags, Identity, MAX_DURATION_MS, QueueName};
+use std::sync::Arc;
+
+impl Delayed {
+    /// Returns the queues that store the message at once.
+    pub(in crate::links) fn addresses(&self, broker: &Broker<'_>) -> Vec<Address> {
+        let undelayed = self.undelayed.iter().filter_map(|route| broker.topology.address_of(route.queue));
+        undelayed.chain([delay_queue()]).collect()
+    }
+
+    fn mark(&self, content: &[u8]) -> Bytes {
+        Mark::DelayedRoute.replace(content, Some(&self.route.encode())).into()
+    }
+}
+
+pub(in crate::links) fn delay_queue() -> Address {
+    Address::Queue(QueueName::new(DELAY_QUEUE).expect("the name is valid"))
+}
+
+/// Returns the delay that the headers ask for, or 0.
+pub(super) fn requested_delay_ms(headers: Table<'_>) -> u64 {
+    let delay_ms = match headers.get(DELAY_HEADER) {
+        Some(Value::F64(ms)) => ms as i64,
+        Some(Value::F32(ms)) => ms as i64,
+        Some(other) => other.as_integer().or_else(|| other.as_text()?.parse().ok()).unwrap_or(0),
+        None => 0,
+    };
+    u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS)
+}
+
+/// Returns the head of a delayed message's copy in a queue that it reaches without a delay.
+pub(in crate::links) fn without_delay(head: Head, now_ms: u64) -> Head {
+    Head { arrived_ms: now_ms, flags: head.flags.without(HeadFlags::DELAYED), ..head }
+}
+
+impl Producer {
+    /// Returns what is stored for the first piece of a large message. A file cannot change later, so the piece gets its
+    /// route now if an exchange delays the message.
+    pub(in crate::links) fn mark_upload(&mut self, broker: &mut Broker<'_>, start: Bytes) -> Bytes {
+        let Some(relay) = &mut self.relay else { return start };
+        relay.delayed_upload = None;
+
+        let (delayed, start) = match relay.next.clone().or_else(|| relay.fixed.clone()) {
+            Some(Addressee::Delayed(delayed)) => (delayed, start),
+            Some(Addressee::Exchange(to)) => match self.find_delay(broker, &to, &start) {
+                Some(delayed) => (delayed, readdress(&start, super::envelope_of(&to).1).into()),
+                None => return start,
+            },
+            _ => return start,
+        };
+
+        let marked = delayed.mark(&start);
+        self.relay_mut().delayed_upload = Some(delayed);
+        marked
+    }
+
+    /// Routes a message of another protocol on trial, and returns the result if an exchange delays the message.
+    fn find_delay(&mut self, broker: &mut Broker<'_>, to: &(String, String), start: &[u8]) -> Option<Arc<Delayed>> {
+        let headers = super::headers_of(&opaque_head(0, true, 0), start);
+        if requested_delay_ms(Table(&headers)) == 0 {
+            return None;
+        }
+        match self.choose_queues(broker, super::envelope_of(to), Table(&headers), &[]) {
+            Ok(Addressee::Delayed(delayed)) => Some(delayed),
+            _ => None,
+        }
+    }
+
+    /// Prepares a message for its wait, and returns the queues that store it now.
+    pub(super) fn hold_back(
+        &mut self,
+        broker: &mut Broker<'_>,
+        delayed: Arc<Delayed>,
+        message: &mut Publish<'_>,
+    ) -> Result<Addressee, Error> {
+        if Schedule::repeating(&message.head, self.fields_of(message), broker.cx.now.wall_ms).is_some() {
+            let text =
+                format!("a message with a repeating schedule must not have {DELAY_HEADER} at a delayed exchange");
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        if let Some(content) = message.payload.bytes() {
+            message.payload = self.mark_whole(broker, &delayed, content)?;
+        }
+
+        // As in RabbitMQ's plugin, every waiting message survives a restart, and its time to live begins afterwards.
+        message.head.arrived_ms += delayed.route.delay_ms;
+        message.head.flags = message.head.flags.with(HeadFlags::DELAYED).with(HeadFlags::PERSISTENT);
+
+        // All exchanges share one queue, where equal ids of unrelated messages must not meet.
+        if let Some(Identity::Id(id)) = message.identity {
+            let DelayedRoute { host_generation, exchanges, keys, .. } = delayed.route.clone();
+            let scoped = ((id.0, host_generation), (exchanges, keys)).encode();
+            message.identity = Some(Identity::Id(DuplicateId::of(&scoped)));
+        }
+        Ok(Addressee::Several(delayed.addresses(broker)))
+    }
+
+    /// Returns a message that is in memory with its route. That can make it a large message.
+    fn mark_whole(
+        &mut self,
+        broker: &mut Broker<'_>,
+        delayed: &Arc<Delayed>,
+        content: &[u8],
+    ) -> Result<Payload<'static>, Error> {
+        let marked = delayed.mark(content);
+        if marked.len() <= LARGE_FROM_BYTES {
+            return Ok(Payload::Shared(marked));
+        }
+
+        self.address_next(Addressee::Delayed(delayed.clone()));
+        let marked = self.mark_upload(broker, marked);
+        let written = broker.write_large(self, marked);
+        self.relay_mut().next = None;
+        written.map(|()| broker.finish_large(self))
+    }
+}

@@ -1,0 +1,193 @@
+//! The route that a queue's declaration gives its dead letters, and the users on whose rights it rests.
+//!
+//! A route is open while any user who has declared the queue may send there. A user who is removed keeps the rights
+//! that it had at its declaration, so that removing a user neither stops its queues nor widens their routes.
+
+use super::Topology;
+use crate::context::Context;
+use crate::mail::{DeclaredQueue, Kind, Principal};
+use packhorse_access::{Access, Right, Role};
+use packhorse_lane::wire::Wire;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{Pattern, split_host};
+
+/// A further user displaces the earliest one.
+const MAX_DECLARERS: usize = 8;
+/// Maximum patterns that are kept of one user's permissions.
+const MAX_PATTERNS: usize = 64;
+
+wire_struct! {
+    /// A user as stored data names it. A later user of the same name is a different one.
+    pub(crate) struct StoredUser {
+        /// See [`Principal::for_other_node`].
+        pub(crate) login: String,
+        /// `None` for a user of an identity provider, and in data of earlier releases.
+        pub(crate) id: Option<u32>,
+    }
+}
+
+impl StoredUser {
+    /// Returns `None` for a guest and for the broker itself.
+    pub(crate) fn of(user: &Principal) -> Option<StoredUser> {
+        let id = if let Principal::User { id, .. } = user { Some(*id) } else { None };
+        Some(StoredUser { login: user.for_other_node()?, id })
+    }
+
+    /// Returns the user, unless it was removed.
+    pub(crate) fn principal(&self, access: &Access) -> Option<Principal> {
+        match access.principal_from_node(&self.login)? {
+            Principal::User { id, .. } if self.id.is_some_and(|stored| stored != id) => None,
+            user => Some(user),
+        }
+    }
+}
+
+wire_struct! {
+    /// A user who has declared a queue with a dead-letter exchange, and had the rights for that route.
+    pub(crate) struct Declarer {
+        user: StoredUser,
+        /// Where it could send then. Only kept for [`DeadLetterRoute::ByRoutingKey`].
+        targets: Vec<Pattern>,
+    }
+}
+
+impl Declarer {
+    fn new(access: &Access, user: &Principal, queue: &str, declared: &DeclaredQueue) -> Option<Declarer> {
+        let is_by_routing_key = declared.dead_letter_route()? == ("", None);
+        let targets = if is_by_routing_key { send_patterns(access, user, split_host(queue).0) } else { Vec::new() };
+        Some(Declarer { user: StoredUser::of(user)?, targets })
+    }
+
+    /// Returns whether the user may send dead letters to a queue that their routing key names.
+    pub(crate) fn may_send_to(&self, access: &Access, queue: &str) -> bool {
+        match self.user.principal(access) {
+            Some(user) => access.rights(&user, queue).contains(Right::Send),
+            None => self.targets.iter().any(|pattern| pattern.covers(queue)),
+        }
+    }
+
+    fn has_lost_right(&self, access: &Access, target: &str) -> bool {
+        self.user.principal(access).is_some_and(|user| !access.rights(&user, target).contains(Right::Send))
+    }
+}
+
+/// Returns the patterns on which a user may send in the virtual host with this prefix.
+fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern> {
+    let Ok(Some(account)) = access.effective_account(user) else { return Vec::new() };
+    if account.role == Role::Admin {
+        return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+    }
+
+    let mut patterns = Vec::new();
+    for (pattern, rights) in account.effective_permissions() {
+        if rights.contains(Right::Send) && split_host(pattern.as_str()).0 == prefix {
+            patterns.push(pattern);
+        }
+    }
+    patterns.truncate(MAX_PATTERNS);
+    patterns
+}
+
+/// Reads what follows a declaration in its record. A record of an earlier release names only the creator.
+pub(super) fn read_declarers(declared: &DeclaredQueue, rest: &[u8]) -> Vec<Declarer> {
+    if let Ok(declarers) = Vec::<Declarer>::decode(rest)
+        && !declarers.is_empty()
+    {
+        return declarers;
+    }
+    let creator = declared.creator.clone().map(|login| StoredUser { login, id: None });
+    Vec::from_iter(creator.map(|user| Declarer { user, targets: Vec::new() }))
+}
+
+wire_enum! {
+    /// Where a dead letter goes. Names are those within the virtual host of its queue.
+    pub(crate) enum DeadLetterRoute {
+        /// This node does not know the queue's declaration yet.
+        0 => Unknown,
+        /// The queue has no dead-letter exchange.
+        1 => Discard,
+        /// The users who declared the queue have lost the right to send there.
+        2 => Denied,
+        /// Without a key, the letter keeps its own routing keys.
+        3 => Exchange { exchange: String, key: Option<String> },
+        /// To the queues that the letter's own routing keys name, if one of these users may send there.
+        4 => ByRoutingKey(declarers: Vec<Declarer>),
+    }
+}
+
+wire_struct! {
+    /// What a dead letter carries from its queue to its exchange.
+    pub(crate) struct DeadLetterMark {
+        pub(crate) host_generation: u64,
+        pub(crate) route: DeadLetterRoute,
+    }
+}
+
+impl Topology {
+    /// Returns the route of a message that dies in `queue` now.
+    pub(crate) fn dead_letter_route(&self, access: &Access, queue: &str) -> DeadLetterRoute {
+        let Some(declared) = self.exchanges.queues().get(queue) else { return DeadLetterRoute::Unknown };
+        let Some((exchange, key)) = declared.dead_letter_route() else { return DeadLetterRoute::Discard };
+        let allowed = DeadLetterRoute::Exchange { exchange: exchange.into(), key: key.map(Into::into) };
+
+        // A queue of the broker itself or of a guest rests on nobody's rights.
+        let declarers = self.exchanges.declarers(queue);
+        if declarers.is_empty() {
+            return allowed;
+        }
+
+        let target = match (exchange, key) {
+            ("", None) => return DeadLetterRoute::ByRoutingKey(declarers.to_vec()),
+            ("", Some(target)) | (target, _) => [split_host(queue).0, target].concat(),
+        };
+        if declarers.iter().all(|declarer| declarer.has_lost_right(access, &target)) {
+            return DeadLetterRoute::Denied;
+        }
+        allowed
+    }
+
+    /// Registry only: stores the declaration of a new queue. `user` must have the rights for its dead-letter route.
+    pub(crate) fn define_declared_queue(
+        &mut self,
+        cx: &mut Context,
+        user: &Principal,
+        name: &str,
+        new: &DeclaredQueue,
+    ) {
+        let declared = DeclaredQueue { creator: user.for_other_node(), ..new.clone() };
+        let declarers = Vec::from_iter(Declarer::new(&cx.access, user, name, new));
+        self.define_route(cx, Kind::DeclaredQueue, name, Some((declared, declarers).encode()));
+    }
+
+    /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the rights for it.
+    pub(crate) fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
+        let Some(declared) = self.exchanges.queues().get(name) else { return };
+        let Some(new) = Declarer::new(&cx.access, user, name, declared) else { return };
+        let known = self.exchanges.declarers(name);
+        if known.is_empty() || known.contains(&new) {
+            return;
+        }
+
+        let mut declarers = known.to_vec();
+        declarers.retain(|old| old.user.login != new.user.login);
+        if declarers.len() >= MAX_DECLARERS {
+            declarers.remove(0);
+        }
+        declarers.push(new);
+
+        let record = (declared.clone(), declarers).encode();
+        self.define_route(cx, Kind::DeclaredQueue, name, Some(record));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_declarers_rests_on_its_creator() {
+        let declared = DeclaredQueue { creator: Some("ann".into()), ..DeclaredQueue::default() };
+        let creator = Declarer { user: StoredUser { login: "ann".into(), id: None }, targets: Vec::new() };
+        assert_eq!(read_declarers(&declared, &[]), [creator]);
+    }
+}

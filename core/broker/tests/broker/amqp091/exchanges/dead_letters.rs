@@ -1,0 +1,218 @@
+//! Dead-letter exchanges: a letter's route is fixed when it dies.
+
+use crate::amqp091::client::Rabbit;
+use crate::permissions::users;
+use crate::world::{World, each, four_shards};
+use packhorse_amqp091::{Frame, Method, Properties, Table, Value};
+use packhorse_broker::{Command, Lost, MessageCommand};
+use packhorse_model::REROUTING_QUEUE;
+
+const TO_TARGET: &str = "x-dead-letter-exchange= x-dead-letter-routing-key=target";
+
+/// Makes dead letters wait on their way to their exchanges, or lets them go on.
+fn pause_rerouting(world: &mut World, is_paused: bool) {
+    let command = MessageCommand::Pause(is_paused);
+    world.ask(Command::Messages { queue: REROUTING_QUEUE.into(), command });
+}
+
+/// Has the broker create its queue for dead letters, and pauses that.
+fn hold_dead_letters(world: &mut World, client: &mut Rabbit) {
+    client.expect(world, "queue first; send - first x; get first", "x");
+    client.expect(world, "reject 1; close; open", "");
+    pause_rerouting(world, true);
+}
+
+/// Returns the queue and the count of each entry in the latest message's `x-death`.
+fn deaths(client: &Rabbit) -> Vec<(String, i64)> {
+    let entries = Table(&client.headers).get("x-death").unwrap().items();
+    Vec::from_iter(entries.map(|entry| {
+        let Value::Table(entry) = entry else { panic!("{entry:?}") };
+        let queue = entry.get("queue").unwrap().as_text().unwrap();
+        (queue.to_owned(), entry.get("count").unwrap().as_integer().unwrap())
+    }))
+}
+
+/// Publishes the body `x` with the headers of the latest message.
+fn publish_again(world: &mut World, client: &Rabbit, key: &str) {
+    let properties = Properties { headers: Some(Table(&client.headers)), ..Properties::default() };
+    let out = &mut world.pipes[client.pipe].to_broker;
+    Frame::Method(Method::Publish { exchange: "", key, mandatory: false, immediate: false }).encode(1, out);
+    Frame::Header(1, properties).encode(1, out);
+    Frame::encode_body(b"x", 4096, 1, out);
+}
+
+#[test]
+fn letters_that_are_rejected_just_before_their_queue_ends_arrive() {
+    let rejections = String::from_iter((1..=200).map(|tag| format!("reject {tag};")));
+    let bodies = ["x"; 200].join(" ");
+
+    for (flag, end) in [("+auto-delete", "close"), ("", "delete q"), ("+exclusive", "")] {
+        let scenario = |world: &mut World| {
+            Rabbit::connect(world).expect(world, "queue target", "");
+
+            // The first round has the broker's first dead letters. Later ones meet on other shards.
+            for round in 1..=4 {
+                let mut c = Rabbit::connect(world);
+                c.expect(world, &format!("queue q {flag} {TO_TARGET}; send - q {bodies}; consume q"), &bodies);
+                c.write(world, &format!("{rejections}{end}"));
+                if end.is_empty() {
+                    let close = Method::Close { code: 200, text: "", class: 0, method: 0 };
+                    Frame::Method(close).encode(0, &mut world.pipes[c.pipe].to_broker);
+                }
+                world.run();
+
+                assert_eq!([world.exists("q"), world.exists("DLQ")], [false, false], "{flag} {end}");
+                assert_eq!(world.counts("target").0, round * 200, "{flag} {end}");
+                world.cut_pipe(c.pipe, Lost::Eof);
+            }
+        };
+        each(scenario);
+        four_shards(scenario);
+    }
+}
+
+#[test]
+fn a_waiting_letter_keeps_its_route_whatever_becomes_of_its_queue() {
+    let other_route = "delete q; queue q x-dead-letter-exchange= x-dead-letter-routing-key=other";
+    for (arguments, change) in
+        [("", "delete q"), ("", "delete q; queue q"), ("", other_route), ("x-expires=500", ""), ("+exclusive", "")]
+    {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            hold_dead_letters(world, &mut c);
+            c.expect(world, &format!("queue target; queue other; queue q {arguments} {TO_TARGET}"), "");
+            c.expect(world, "send - q x 1500000 expiration=10", "");
+            world.pass(2_000);
+
+            c.expect(world, change, "");
+            world.restart();
+            pause_rerouting(world, false);
+
+            Rabbit::connect(world).drain(world, "target", "x 1500000");
+        });
+    }
+}
+
+#[test]
+fn messages_that_expire_just_before_their_queue_arrive() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("queue target; queue q x-message-ttl=999 x-expires=1000 {TO_TARGET}"), "");
+        c.expect(world, &format!("send - q {}", ["x"; 12].join(" ")), "");
+
+        world.pass(3_000);
+        assert_eq!((world.exists("q"), world.counts("target").0), (false, 12));
+    });
+}
+
+#[test]
+fn a_route_outlives_the_user_who_declared_it() {
+    // Without a routing key of its own, the default exchange takes the one that the message has.
+    for route in ["x-dead-letter-exchange=work", TO_TARGET, "x-dead-letter-exchange="] {
+        for (is_declared_again, old) in [(true, None), (false, None), (true, Some(("old", "none=all")))] {
+            each(|world| {
+                let declaration = format!("queue retry x-message-ttl=10 {route}; bind amq.fanout retry -");
+                world.set_users(users(&[("old", ""), ("new", "")]));
+                let mut c = Rabbit::connect_as(world, "old");
+                c.expect(world, "exchange work fanout; queue target; bind work target -", "");
+                c.expect(world, &declaration, "");
+                if is_declared_again {
+                    Rabbit::connect_as(world, "new").expect(world, &declaration, "");
+                }
+
+                world.restart();
+                world.set_users(users(&Vec::from_iter(old.into_iter().chain([("new", "")]))));
+                let mut c = Rabbit::connect_as(world, "new");
+                c.expect(world, "send amq.fanout target x", "");
+                world.pass(100);
+
+                c.drain(world, "target", "x");
+            });
+        }
+    }
+}
+
+#[test]
+fn the_removal_of_a_user_does_not_widen_its_routes() {
+    each(|world| {
+        world.set_users(users(&[("ann", "a.#=all"), ("root", "admin")]));
+        Rabbit::connect_as(world, "root").expect(world, "queue secret", "");
+        let mut ann = Rabbit::connect_as(world, "ann");
+        ann.expect(world, "exchange a.e fanout; queue a.own; queue a.q x-dead-letter-exchange=; bind a.e a.q -", "");
+        ann.expect(world, "send a.e secret x expiration=1000; send a.e a.own y expiration=1000", "");
+
+        world.set_users(users(&[("root", "admin")]));
+        world.pass(2_000);
+
+        assert_eq!(["secret", "DLQ", "a.own"].map(|queue| world.counts(queue).0), [0, 1, 1]);
+    });
+}
+
+#[test]
+fn a_revoked_right_stops_only_later_letters() {
+    each(|world| {
+        world.set_users(users(&[("ann", "")]));
+        let mut c = Rabbit::connect_as(world, "ann");
+        hold_dead_letters(world, &mut c);
+        c.expect(world, &format!("queue target; queue q x-message-ttl=10 {TO_TARGET}; send - q early"), "");
+        world.pass(100);
+
+        world.set_users(users(&[("ann", "q=all target=receive DLQ=receive")]));
+        c.expect(world, "send - q late", "");
+        world.pass(100);
+        pause_rerouting(world, false);
+
+        c.drain(world, "target", "early");
+        c.drain(world, "DLQ", "late");
+    });
+}
+
+#[test]
+fn a_message_that_a_client_publishes_again_begins_a_new_history() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue a x-message-ttl=10 x-dead-letter-exchange= x-dead-letter-routing-key=b", "");
+        c.expect(world, &format!("queue b x-message-ttl=10 {TO_TARGET}; queue target; send - a x"), "");
+
+        for _ in 0..3 {
+            world.pass(100);
+            c.drain(world, "target", "x");
+            assert_eq!(deaths(&c), [("b".into(), 1), ("a".into(), 1)]);
+            publish_again(world, &c, "a");
+            world.run();
+        }
+
+        // A client of AMQP 1.0 also sends the broker's annotations back.
+        world.pass(100);
+        let other = world.client("other");
+        let (receiver, sender) = (world[other].receiver("target", 1), world[other].sender("a"));
+        world.run();
+        let message = world[other].links[receiver].got[0].bytes.clone();
+        world[other].accept(receiver, 0);
+        world[other].send(sender, message);
+        world.run();
+        world.pass(100);
+        c.drain(world, "target", "x");
+    });
+}
+
+#[test]
+fn a_routing_key_in_the_declaration_replaces_all_keys_of_the_message() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("queue target; queue other; queue q x-message-ttl=10 {TO_TARGET}"), "");
+        c.expect(world, "bind amq.fanout q -", "");
+
+        let mut keys = Vec::new();
+        Value::from("other").put(&mut keys);
+        c.headers = Table::encode([("CC", Value::Array(packhorse_amqp091::Array(&keys)))]);
+        let properties = Properties { headers: Some(Table(&c.headers)), ..Properties::default() };
+        let publish = Method::Publish { exchange: "amq.fanout", key: "target", mandatory: false, immediate: false };
+        Frame::Method(publish).encode(1, &mut world.pipes[c.pipe].to_broker);
+        Frame::Header(0, properties).encode(1, &mut world.pipes[c.pipe].to_broker);
+        world.run();
+        world.pass(100);
+
+        assert_eq!(["target", "other"].map(|queue| world.counts(queue).0), [1, 0]);
+    });
+}

@@ -1,0 +1,93 @@
+//! Binary annotations in which the broker keeps what it needs to route a message later.
+
+use crate::classic::copy_entries;
+use crate::merge_annotations;
+use bytes::Bytes;
+use packhorse_amqp10::codec::{self, Data, Map, ValueWriter};
+use packhorse_amqp10::message::{self, MessageView, Section};
+use packhorse_model::Overlay;
+
+/// The header with which a publisher asks a delayed exchange for a delay, in milliseconds.
+pub const DELAY_HEADER: &str = "x-delay";
+
+/// The purpose of an annotation. Its value is up to the broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mark {
+    /// The route of a dead letter, in its overlay.
+    DeadLetterRoute,
+    /// The queues to which the broker has sent a dead letter.
+    Recipients,
+    /// The exchanges that route a delayed message when it is due.
+    DelayedRoute,
+}
+
+impl Mark {
+    fn name(self) -> &'static str {
+        match self {
+            Mark::DeadLetterRoute => "x-opt-packhorse-dead-letter-route",
+            Mark::Recipients => "x-opt-packhorse-recipients",
+            Mark::DelayedRoute => "x-opt-packhorse-delayed-route",
+        }
+    }
+
+    /// Returns the value in AMQP 1.0 content, or in its first part.
+    pub fn read(self, content: &[u8]) -> Option<&[u8]> {
+        MessageView::stored(content).message_annotation(self.name())?.as_binary()
+    }
+
+    /// Returns AMQP 1.0 content, or its first part, with another value or without one.
+    pub fn replace(self, content: &[u8], value: Option<&[u8]>) -> Vec<u8> {
+        let view = MessageView::stored(content);
+        let mut out = Vec::new();
+
+        message::write_annotations(&mut out, |map| {
+            copy_entries(map, view.message_annotations(), |name| name != self.name());
+            if let Some(value) = value {
+                codec::put_symbol(map.next(), self.name());
+                codec::put_binary(map.next(), value);
+            }
+        });
+        out.extend_from_slice(&content[view.layout().bare_start()..]);
+        out
+    }
+
+    /// Returns the value in an overlay.
+    pub fn read_overlay(self, overlay: &Overlay) -> Option<&[u8]> {
+        Map::from_encoded(&overlay.annotations, &crate::lenient_limits()).ok()?.get(self.name())?.as_binary()
+    }
+
+    /// Returns the annotations of an overlay with another value.
+    pub fn add_to_overlay(self, overlay: &Overlay, value: &[u8]) -> Bytes {
+        let mut added = Vec::new();
+        ValueWriter::map(&mut added, |map| {
+            codec::put_symbol(map.next(), self.name());
+            codec::put_binary(map.next(), value);
+        });
+        merge_annotations(&overlay.annotations, &added)
+    }
+}
+
+/// Returns the content of a delayed message, or its first part, as its consumers get it.
+///
+/// As RabbitMQ's plugin does, it negates [`DELAY_HEADER`], so that no exchange delays the message again.
+pub fn end_delay(content: &[u8], delay_ms: u64) -> Vec<u8> {
+    let content = Mark::DelayedRoute.replace(content, None);
+    let view = MessageView::stored(&content);
+    let Some(header) = view.application_property(DELAY_HEADER) else { return content };
+
+    let mut out = content[..view.layout().application_properties().start].to_vec();
+    codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
+    ValueWriter::map(&mut out, |map| {
+        copy_entries(map, view.application_properties(), |name| name != DELAY_HEADER);
+
+        let negated = 0i64.saturating_sub_unsigned(delay_ms);
+        codec::put_string(map.next(), DELAY_HEADER);
+        match i32::try_from(negated) {
+            Ok(short) if !matches!(header.data(), Data::Long(_)) => codec::put_int(map.next(), short),
+            _ => codec::put_long(map.next(), negated),
+        }
+    });
+    out.extend_from_slice(&content[view.layout().body_start()..]);
+    out
+}
