@@ -7,7 +7,7 @@ use packhorse_access::Error;
 use packhorse_tls::rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use url::Url;
 
@@ -47,8 +47,19 @@ impl Published {
     }
 }
 
-/// When a download ended, and its result.
-type Download = (Instant, Result<Arc<Published>, Error>);
+/// The outcome of a download.
+#[derive(Clone)]
+struct Download {
+    ended: Instant,
+    result: Result<Arc<Published>, Error>,
+}
+
+#[derive(Clone, Default)]
+struct Cache {
+    latest: Option<Download>,
+    /// The latest download that succeeded, with its end. A failure does not replace it.
+    keys: Option<(Instant, Arc<Published>)>,
+}
 
 pub(super) struct Issuer {
     url: String,
@@ -56,7 +67,12 @@ pub(super) struct Issuer {
     max_age: Duration,
     /// Held during a download, so that all who wait share its result.
     downloading: Mutex<()>,
-    latest: Mutex<Option<Download>>,
+    cache: Mutex<Cache>,
+}
+
+/// A panic ends only its login, and leaves nothing half changed under these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn secure_url(text: &str) -> Option<Url> {
@@ -74,39 +90,53 @@ impl Issuer {
             tls,
             max_age: options.key_cache,
             downloading: Mutex::default(),
-            latest: Mutex::default(),
+            cache: Mutex::default(),
         })
     }
 
-    /// Returns a download that has ended after `arrived`, or a recent one that `suffices`.
+    /// Returns the cached keys if they are recent and `suffices` accepts them, or else a download that ended after `arrived`.
     pub(super) fn published(
         &self,
         arrived: Instant,
         suffices: impl Fn(&Published) -> bool,
     ) -> Result<Arc<Published>, Error> {
-        let latest = || self.latest.lock().expect("a panic ends the process");
         let mut turn = None;
         loop {
-            let download = latest().clone();
-            match download {
-                Some((at, result)) if at >= arrived => return result,
-                Some((at, Ok(published))) if at.elapsed() < self.max_age && suffices(&published) => {
-                    return Ok(published);
-                }
-                _ if turn.is_none() => turn = Some(self.downloading.lock().expect("a panic ends the process")),
-                _ => {
-                    #[expect(
-                        clippy::disallowed_methods,
-                        reason = "paces requests, on a thread that only asks the provider"
-                    )]
-                    std::thread::sleep(
-                        download.map_or(Duration::ZERO, |(at, _)| MIN_INTERVAL.saturating_sub(at.elapsed())),
-                    );
-                    let result = self.download().map(Arc::new);
-                    *latest() = Some((Instant::now(), result));
-                }
+            let Cache { latest, keys } = lock(&self.cache).clone();
+            if let Some((ended, published)) = keys
+                && ended.elapsed() < self.max_age
+                && suffices(&published)
+            {
+                return Ok(published);
+            }
+            if let Some(download) = &latest
+                && download.ended >= arrived
+            {
+                return download.result.clone();
+            }
+
+            if turn.is_none() {
+                turn = Some(lock(&self.downloading));
+            } else {
+                self.refresh(latest.map(|download| download.ended));
             }
         }
+    }
+
+    fn refresh(&self, previous_end: Option<Instant>) {
+        if let Some(ended) = previous_end {
+            #[expect(clippy::disallowed_methods, reason = "paces requests, on a thread that only asks the provider")]
+            std::thread::sleep(MIN_INTERVAL.saturating_sub(ended.elapsed()));
+        }
+
+        let result = self.download().map(Arc::new);
+        let ended = Instant::now();
+
+        let mut cache = lock(&self.cache);
+        if let Ok(published) = &result {
+            cache.keys = Some((ended, Arc::clone(published)));
+        }
+        cache.latest = Some(Download { ended, result });
     }
 
     fn download(&self) -> Result<Published, Error> {
@@ -117,9 +147,14 @@ impl Issuer {
             return Err(unavailable(format!("{url} names the issuer {:?}; correct oidc.issuer", metadata.issuer)));
         }
         let set = self.request(&metadata.jwks_uri, None, &[])?;
+        // An error document with the status 200 must not count as the withdrawal of every key.
+        let Some(listed) = set["keys"].as_array() else {
+            return Err(unavailable(format!("{}: the response has no list of keys", metadata.jwks_uri)));
+        };
+
         let usable =
             |jwk: &Value| Some((DecodingKey::from_jwk(&Deserialize::deserialize(jwk).ok()?).ok()?, jwk.clone()));
-        Ok(Published { metadata, keys: set["keys"].as_array().into_iter().flatten().filter_map(usable).collect() })
+        Ok(Published { metadata, keys: listed.iter().filter_map(usable).collect() })
     }
 
     /// Gets a JSON document, or posts `form` for one unless that is empty.
