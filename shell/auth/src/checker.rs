@@ -12,6 +12,7 @@ use packhorse_sasl::scram::{self, Key};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
@@ -52,9 +53,11 @@ impl Checker {
         let (sender, jobs) = channel();
         let has_backlog = Arc::<AtomicBool>::default();
         let checker = Checker { jobs: sender, has_backlog: Arc::clone(&has_backlog), providers: Vec::new() };
-        std::thread::Builder::new()
-            .name("logins".into())
-            .spawn(move || Worker::new(failure_delay).run(&jobs, &has_backlog))?;
+        std::thread::Builder::new().name("logins".into()).spawn(move || {
+            let mut worker = Worker::new(failure_delay);
+            // A panic loses only the attempt at hand, whose connection runs into its login timeout.
+            while catch_unwind(AssertUnwindSafe(|| worker.run(&jobs, &has_backlog))).is_err() {}
+        })?;
         Ok(checker)
     }
 
@@ -137,7 +140,7 @@ impl Worker {
         }
     }
 
-    fn run(mut self, jobs: &Receiver<Job>, has_backlog: &AtomicBool) {
+    fn run(&mut self, jobs: &Receiver<Job>, has_backlog: &AtomicBool) {
         loop {
             let timeout = self.deadline().map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
             match jobs.recv_timeout(timeout) {

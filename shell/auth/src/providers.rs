@@ -4,6 +4,7 @@ use crate::checker::{Job, Source, source};
 use crate::fair::FairQueue;
 use packhorse_access::{Error, ErrorKind, Identity, Proof, Provider, Verdict};
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex};
@@ -14,7 +15,7 @@ const THREADS: usize = 8;
 const MAX_WAITING: usize = 1 << 14;
 const MAX_WAITING_PER_SOURCE: usize = 1 << 12;
 const MAX_WAIT: Duration = Duration::from_secs(10);
-const POISONED: &str = "a panic ends the process";
+const POISONED: &str = "nothing panics under this lock";
 
 /// Checks credentials elsewhere. Its methods block, and fail with [`ErrorKind::Unavailable`] if they get no answer.
 pub trait IdentityProvider: Send + Sync {
@@ -77,13 +78,21 @@ impl Pool {
         waiting.expect(POISONED).pop(|_| false).expect("the queue is not empty")
     }
 
+    /// A library may panic at an answer that it cannot parse. That counts as a refusal, so that guesses stay throttled.
+    fn verify(&self, user: &str, secret: &str, arrived: Instant) -> Result<Identity, Error> {
+        catch_unwind(AssertUnwindSafe(|| self.provider.verify(user, secret, arrived))).unwrap_or_else(|_| {
+            Err(ErrorKind::Denied
+                .error(format!("the answer of the {} server is malformed", self.provider.kind().name())))
+        })
+    }
+
     fn check(&self, job: Job, throttle: &Sender<Job>) {
         let Some(attempt) = job.attempt.upgrade() else { return };
         let (Proof::Password(secret), true) = (&attempt.proof, job.arrived.elapsed() < MAX_WAIT) else {
             return (job.reply)(Verdict::Busy);
         };
         let kind = self.provider.kind().name();
-        match attempt.identity.get_or_init(|| self.provider.verify(&attempt.user, secret, job.arrived)) {
+        match attempt.identity.get_or_init(|| self.verify(&attempt.user, secret, job.arrived)) {
             Err(error) if error.kind == ErrorKind::Unavailable => {
                 if !self.is_down.swap(true, Relaxed) {
                     tracing::error!("new {kind} logins are refused: {error}");

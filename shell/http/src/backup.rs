@@ -3,7 +3,7 @@
 use crate::api::{Shared, ready};
 use crate::arguments::BODY_BYTES;
 use crate::directory::BackupError;
-use crate::erased::blocking;
+use crate::erased::{blocking, panicked};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::body::{Body, to_bytes};
@@ -34,7 +34,7 @@ pub(crate) async fn backup(State(app): Shared, request: ApiRequest, body: Body) 
     let directory = app.node.directory.get().cloned();
     let directory =
         directory.ok_or_else(|| Problem::conflict("no-data-directory", "this broker has no data directory"))?;
-    let begun = blocking(move || directory.backup()).await.expect("a panic ends the process");
+    let begun = blocking(move || directory.backup()).await.ok_or_else(panicked)?;
     let pieces = begun.map_err(|error| match error {
         BackupError::Busy => Problem::conflict("backup-running", "another backup is running; wait for its end"),
         BackupError::Failed(detail) => Problem::unavailable("backup-failed", detail),

@@ -45,7 +45,7 @@ pub(crate) struct Operations(Mutex<SortedMap<u64, Progress>>);
 
 impl Operations {
     fn lock(&self) -> MutexGuard<'_, SortedMap<u64, Progress>> {
-        self.0.lock().expect("a panic ends the process")
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -200,7 +200,7 @@ pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Star
 
 fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
     tokio::spawn(async move {
-        let result = work.await;
+        let result = crate::erased::catch_panic(work).await.flatten();
         progress.finish(&result);
         result
     })

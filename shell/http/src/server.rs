@@ -85,7 +85,12 @@ impl Server {
         node: Arc<Node>,
         limits: HttpLimits,
     ) -> io::Result<Server> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+        // The panic hook of the runtime knows the names of both kinds of thread.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_name("http-worker")
+            .enable_io()
+            .enable_time()
+            .build()?;
         let adopt = |listener: std::net::TcpListener| {
             let _entered = runtime.enter();
             listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener))

@@ -10,6 +10,7 @@ use packhorse_tls::rustls::{ClientConfig, ClientConnection};
 use packhorse_tls::{ClientOptions, Session, explain, server_name};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,10 @@ pub(crate) fn start(
 ) {
     let finish = move |result| mailbox.post(Post::Dialed(Box::new(Dialed { token, result })));
     let fail = finish.clone();
-    let attempt = move || finish(slot.and_then(|slot| dial(&address, tls.as_deref(), slot)));
+    let attempt = move || {
+        let result = catch_unwind(AssertUnwindSafe(|| dial(&address, tls.as_deref(), slot?)));
+        finish(result.unwrap_or_else(|_| Err("an internal error ended the attempt; see the log".into())));
+    };
     if let Err(error) = std::thread::Builder::new().name("dial".into()).spawn(attempt) {
         fail(Err(format!("cannot start a thread: {error}")));
     }

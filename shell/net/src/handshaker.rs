@@ -13,6 +13,7 @@ use packhorse_broker::{Endpoint, Greeting};
 use packhorse_tls::Pending;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,7 +138,10 @@ impl<H: Host> Worker<H> {
     fn advance(&mut self, id: usize, event: &Event) {
         let Some((handshake, _)) = self.pending.get_mut(id) else { return };
         handshake.transport.on_event(event);
-        let result = handshake.advance().and_then(|()| handshake.transport.deregister(self.poll.registry()));
+        let progress = catch_unwind(AssertUnwindSafe(|| handshake.advance()));
+        let progress =
+            progress.unwrap_or_else(|_| Err(io::Error::new(ErrorKind::InvalidData, "an internal error ended it")));
+        let result = progress.and_then(|()| handshake.transport.deregister(self.poll.registry()));
         if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             return;
         }

@@ -6,6 +6,7 @@ use crate::config::ServeConfig;
 use crate::load::Effective;
 use packhorse_http::{Node, ReloadRequest};
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, SystemTime};
@@ -76,7 +77,8 @@ impl Reloader {
                     Err(_) => ("a file has changed", None),
                 };
                 seen = file_versions(&settings);
-                let result = reload(&mut settings, &parts)
+                let result = catch_unwind(AssertUnwindSafe(|| reload(&mut settings, &parts)))
+                    .unwrap_or_else(|_| Err("an internal error ended it; see the log".into()))
                     .map_err(|error| format!("reload failed, so the previous configuration stays in use: {error}"));
                 node.set_config(settings.to_json());
                 log(cause, &result);

@@ -11,13 +11,12 @@ use crate::journal::JournalBackend;
 use crate::lifecycle::Running;
 use crate::reload::Reloader;
 use crate::shards::{Event, PROGRESS_INTERVAL};
-use crate::{descriptors, logging, postgres, ready, signals};
+use crate::{descriptors, logging, panics, postgres, ready, signals};
 use packhorse_http::{Node, Phase};
 use sd_notify::NotifyState;
-use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Time that the lifecycle thread gets to remove the ready file and drop the backend, once the exit is decided.
@@ -34,8 +33,8 @@ enum Notice {
 /// Runs a broker on the configured store, until a signal or a failure ends it. Logs to standard error and prints the
 /// ready line on standard output. With PostgreSQL, it runs the current program again to step down or to adopt a node.
 ///
-/// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code 134). The caller
-/// should exit afterwards, because a forced stop leaves threads behind.
+/// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code 134) unless only
+/// a request has failed. The caller should exit afterwards, because a forced stop leaves threads behind.
 pub fn serve(config: ServeConfig) -> ExitReason {
     match postgres::database(&config.effective) {
         Ok(Some(database)) => postgres::serve(config, database),
@@ -51,7 +50,7 @@ pub fn serve_from(config: ServeConfig, backend: impl Backend) -> ExitReason {
 
 pub(crate) fn run_process(config: ServeConfig, backend: impl Backend) -> ExitReason {
     logging::start(config.log_format, config.log_level);
-    install_panic_hook();
+    panics::install_hook();
     descriptors::raise_limit();
     for warning in config.effective.warnings() {
         tracing::warn!("{warning}");
@@ -135,31 +134,4 @@ fn supervise(
         ),
     }
     ExitReason::Stopped
-}
-
-static BEFORE_ABORT: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
-
-/// Sets what a panic does last. It must return soon.
-pub(crate) fn before_abort(action: impl Fn() + Send + Sync + 'static) {
-    BEFORE_ABORT.get_or_init(|| Box::new(action));
-}
-
-/// A panic on any thread aborts the process, because a half-finished step must not confirm anything.
-fn install_panic_hook() {
-    std::panic::set_hook(Box::new(|panic| {
-        // The log escapes a peer's text in the panic message, and cannot block on standard error.
-        let thread = std::thread::current();
-        tracing::error!("a state assertion failed in thread {}: {panic}", thread.name().unwrap_or("?"));
-        let trace = Backtrace::capture();
-        if trace.status() == BacktraceStatus::Captured {
-            trace.to_string().lines().for_each(|frame| tracing::error!("{frame}"));
-        }
-        tracing::error!(exit_code = 134, "aborting; confirmed messages are kept: start again, and please report this");
-        logging::flush();
-        if let Some(action) = BEFORE_ABORT.get() {
-            action();
-        }
-        #[expect(clippy::disallowed_methods, reason = "this is the hook that the lint refers to")]
-        std::process::abort();
-    }));
 }

@@ -139,6 +139,7 @@ pub(crate) fn spawn<B: Backend>(
             process.send(Event::ShardRecovered);
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
+            let shard = crate::delivering::Marked(shard);
             if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits).with_busy_poll(busy_poll).run()
             {
                 process.send(Event::Exit(ExitReason::system("poll sockets", &error)));

@@ -223,14 +223,15 @@ pub(super) struct Notices(Mutex<VecDeque<(String, String)>>);
 
 impl Notices {
     fn add(&self, text: String) -> String {
-        let (mut notices, id) = (self.0.lock().expect("a panic ends the process"), uuid::Uuid::new_v4().to_string());
+        let (mut notices, id) =
+            (self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner), uuid::Uuid::new_v4().to_string());
         notices.push_front((id.clone(), text));
         notices.truncate(MAX_NOTICES);
         id
     }
 
     pub(super) fn take(&self, id: &str) -> Option<String> {
-        let mut notices = self.0.lock().expect("a panic ends the process");
+        let mut notices = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = notices.iter().position(|(known, _)| known == id)?;
         notices.remove(index).map(|(_, text)| text)
     }

@@ -50,7 +50,7 @@ pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RA
 
 impl History {
     fn record(&self, samples: impl Iterator<Item = (Option<QueueId>, Sample)>) {
-        let mut all = self.0.lock().expect("a panic ends the process");
+        let mut all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         for (key, sample) in samples {
             for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES) {
                 while series.pop_front_if(|first| first.at + length < sample.at).is_some() {}
@@ -71,7 +71,7 @@ impl History {
 
     /// Returns the samples of one of the [`RANGES`], followed by the latest two of all.
     pub(super) fn samples(&self, key: Option<QueueId>, range: usize) -> Vec<Sample> {
-        let all = self.0.lock().expect("a panic ends the process");
+        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let Some(series) = all.get(&key) else { return Vec::new() };
         let latest = series[0].range(series[0].len().saturating_sub(2)..);
         let earlier =
@@ -81,7 +81,7 @@ impl History {
 
     /// Returns the latest rates, once there are two samples.
     pub(super) fn rates(&self, key: Option<QueueId>) -> Option<(f64, f64)> {
-        let all = self.0.lock().expect("a panic ends the process");
+        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut samples = all.get(&key)?[0].iter().rev();
         Some(samples.next()?.rates_since(samples.next()?))
     }

@@ -25,7 +25,7 @@ pub(super) struct NodeNotes {
 
 impl Visit {
     pub(super) fn notes(&self) -> MutexGuard<'_, NodeNotes> {
-        self.notes.lock().expect("a panic ends the process")
+        self.notes.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     pub(super) fn note_nodes(&self, response: &Value) {

@@ -42,7 +42,7 @@ impl Sessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, SortedMap<[u8; 32], Session>> {
-        self.by_digest.lock().expect("a panic ends the process")
+        self.by_digest.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Begins a session and returns its cookie.

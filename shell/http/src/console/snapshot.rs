@@ -93,7 +93,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     fn current(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Snapshot>>> {
-        let mut recent = self.recent.lock().expect("a panic ends the process");
+        let mut recent = self.recent.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         recent.retain(|snapshot| snapshot.is_current());
         recent
     }

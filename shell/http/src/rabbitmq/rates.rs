@@ -28,7 +28,7 @@ pub(super) struct Rates(Mutex<BTreeMap<String, Sample>>);
 
 impl Rates {
     fn samples(&self) -> MutexGuard<'_, BTreeMap<String, Sample>> {
-        self.0.lock().expect("a panic ends the process")
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Takes the first sample of each used queue that has none. Returns whether there was such a queue.

@@ -5,7 +5,7 @@ use super::{pause, spawn};
 use crate::backend::Services;
 use crate::exit::ExitReason;
 use crate::shards::Event;
-use crate::{serve, signals};
+use crate::{panics, signals};
 use packhorse_broker::{Alarm, Command, Forward, Mail, NetworkCommand, NetworkReply, Reply, TxnOwner};
 use packhorse_http::{LeaseHolder, NodeAnswers, Phase};
 use packhorse_model::{ShardId, Xid};
@@ -31,7 +31,7 @@ impl Holder {
         launcher: Arc<Launcher>,
     ) -> Result<Arc<Holder>, ExitReason> {
         let (crashed, answering) = (lease.clone(), services.clone());
-        serve::before_abort(move || crashed.record_crash());
+        panics::on_delivery_crash(move || crashed.record_crash());
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
         let holder = Arc::new(Holder { lease: lease.clone(), relay, store_alarms: OnceLock::new(), launcher });
         services.node.set_holder(holder.clone());

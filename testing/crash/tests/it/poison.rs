@@ -47,23 +47,22 @@ fn numbers(seen: &[Read]) -> Vec<u64> {
     seen.iter().map(|message| message.number).collect()
 }
 
-/// The two ways of terminating a broker that count against the messages in flight.
+/// Ways of terminating a broker from outside. They count against messages only with `queues.count_kills_as_crashes`.
 #[derive(Clone, Copy)]
 enum Crash {
-    Abort,
+    CountedAbort,
     CountedKill,
 }
 
 impl Crash {
     fn start(self, dir: &Path) -> Broker {
-        let setting = format!("queues.count_kills_as_crashes={}", matches!(self, Crash::CountedKill));
-        Broker::start(dir, &["--set", &setting, "--set", SMALL_SEGMENTS])
+        Broker::start(dir, &["--set", "queues.count_kills_as_crashes=true", "--set", SMALL_SEGMENTS])
     }
 
     fn end(self, broker: Broker) {
         let pid = broker.facts()["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
         prlimit(pid, Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).expect("no core dumps");
-        broker.signal(if matches!(self, Crash::Abort) { Signal::ABORT } else { Signal::KILL });
+        broker.signal(if matches!(self, Crash::CountedAbort) { Signal::ABORT } else { Signal::KILL });
         assert_eq!(broker.end().code, None);
     }
 }
@@ -80,7 +79,8 @@ fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
 #[test]
 fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
     // With a credit of 1, messages are delivered one by one, and with 100 all at once.
-    for (credit, crash) in [(1, Crash::Abort), (100, Crash::Abort), (1, Crash::CountedKill), (100, Crash::CountedKill)]
+    for (credit, crash) in
+        [(1, Crash::CountedAbort), (100, Crash::CountedAbort), (1, Crash::CountedKill), (100, Crash::CountedKill)]
     {
         let dir = tempfile::tempdir().expect("a temporary directory");
         filled(dir.path(), MESSAGES);
@@ -117,9 +117,9 @@ fn a_message_accepted_at_the_fourth_start_is_not_quarantined() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     filled(dir.path(), MESSAGES);
     for _ in 0..3 {
-        life(dir.path(), 100, Crash::Abort);
+        life(dir.path(), 100, Crash::CountedAbort);
     }
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Crash::CountedAbort.start(dir.path());
     // The acknowledgements of earlier messages were never confirmed, so the crashes may have lost them.
     let left = broker.queue(QUEUE)["depth"].as_u64().expect("a number");
     let first = MESSAGES - left;
@@ -136,7 +136,7 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
     for count in [1, 1000] {
         let dir = tempfile::tempdir().unwrap();
         filled(dir.path(), count);
-        // More kills than the delivery limit of 10, after one real crash that must count only once.
+        // More kills than the delivery limit of 10, after one abort.
         for start in 0..13 {
             let broker = Broker::start(dir.path(), &["--set", SMALL_SEGMENTS]);
             let mut reader = Reader::open(&broker, QUEUE, count as u32).unwrap();
@@ -150,7 +150,7 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
             // Probation would cost a flush for every 32 messages, or for each one.
             let flushes = broker.status()["store"]["flushes"].as_u64().unwrap();
             assert!(flushes <= 10, "{flushes} flushes at start {start}");
-            if start == 0 { Crash::Abort.end(broker) } else { broker.kill() }
+            if start == 0 { Crash::CountedAbort.end(broker) } else { broker.kill() }
         }
         // The kills must not have used up the messages' delivery attempts.
         let broker = Broker::start(dir.path(), &["--set", SMALL_SEGMENTS]);
