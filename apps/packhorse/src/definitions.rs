@@ -45,7 +45,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             sink.finish()
         }
         Verb::Import { file, dry_run, online } => {
-            let mut document = input::read_text(file)?;
+            let mut document = input::read_text(file, input::Limit::DEFINITIONS)?;
             if packhorse_import::rabbitmq::is_json(document.as_bytes()) {
                 let translation = crate::import::from_rabbitmq(file, document.as_bytes())?;
                 translation.omissions.iter().for_each(|omission| errln!("packhorse: warning: {}", escape(omission)));

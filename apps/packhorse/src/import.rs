@@ -65,7 +65,7 @@ impl Import {
 }
 
 pub(crate) fn run(import: &Import) -> CommandResult {
-    let content = input::read(&import.file)?;
+    let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
     if rabbitmq::is_json(&content) {
         let rabbitmq::Translation { definitions, omissions } = from_rabbitmq(&import.file, &content)?;
         let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;

@@ -1,12 +1,63 @@
-//! Files that commands read. The name `-` stands for standard input.
+//! Files that commands read. The name `-` stands for standard input. Whatever is read whole has a [`Limit`].
 
 use crate::End;
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::Path;
+
+/// The most that a command reads into memory.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    /// What is limited, for the error.
+    what: &'static str,
+    bytes: u64,
+}
+
+impl Limit {
+    pub(crate) const CONFIGURATION: Limit = Limit { what: "a configuration to import", bytes: 32 << 20 };
+    pub(crate) const DEFINITIONS: Limit = Limit { what: "a file of definitions", bytes: 32 << 20 };
+    pub(crate) const BODY: Limit = Limit { what: "a message body from a stream", bytes: 256 << 20 };
+    /// What one AMQP data section holds.
+    pub(crate) const BODY_FILE: Limit = Limit { what: "a message body", bytes: u32::MAX as u64 };
+    pub(crate) const EDITED_BODY: Limit = Limit { what: "an edited message body", bytes: 64 << 20 };
+    pub(crate) const BRANCH_LOG: Limit = Limit { what: "a log of branches", bytes: 64 << 20 };
+    const UTF_16: Limit = Limit { what: "a file in UTF-16", bytes: 256 << 20 };
+    const LINE: Limit = Limit { what: "a line", bytes: packhorse_http::MAX_IMPORT_BYTES as u64 };
+
+    fn exceeded(self, got: &str) -> io::Error {
+        let Limit { what, bytes } = self;
+        io::Error::other(format!("{what} must have at most {bytes} bytes ({} MiB), got {got}", bytes >> 20))
+    }
+
+    /// Reads to the end, but never more than one byte beyond the limit.
+    fn read(self, source: impl Read) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        source.take(self.bytes + 1).read_to_end(&mut content)?;
+        if content.len() as u64 > self.bytes {
+            return Err(self.exceeded("more"));
+        }
+        Ok(content)
+    }
+
+    /// A regular file is refused before any of it is read.
+    fn read_path(self, path: &Path) -> io::Result<Vec<u8>> {
+        if let Some(length) = file_length(path)
+            && length > self.bytes
+        {
+            return Err(self.exceeded(&length.to_string()));
+        }
+        self.read(source(path)?)
+    }
+}
 
 pub(crate) fn unreadable(path: &Path, error: &io::Error) -> End {
     End::Refused(format!("cannot read {}: {error}", path.display()))
+}
+
+/// Returns the length of a regular file. A pipe or a device has none.
+pub(crate) fn file_length(path: &Path) -> Option<u64> {
+    let metadata = if path == "-" { std::fs::metadata("/dev/stdin") } else { path.metadata() };
+    metadata.ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len())
 }
 
 fn source(path: &Path) -> io::Result<Box<dyn Read>> {
@@ -14,50 +65,69 @@ fn source(path: &Path) -> io::Result<Box<dyn Read>> {
 }
 
 /// Returns the content byte for byte.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, End> {
-    let mut bytes = Vec::new();
-    source(path).and_then(|mut source| source.read_to_end(&mut bytes)).map_err(|error| unreadable(path, &error))?;
-    Ok(bytes)
+pub(crate) fn read(path: &Path, limit: Limit) -> Result<Vec<u8>, End> {
+    limit.read_path(path).map_err(|error| unreadable(path, &error))
 }
 
-pub(crate) fn read_text(path: &Path) -> Result<String, End> {
-    let mut bytes = Vec::new();
-    open_text(path).and_then(|mut file| file.read_to_end(&mut bytes)).map_err(|error| unreadable(path, &error))?;
+pub(crate) fn read_text(path: &Path, limit: Limit) -> Result<String, End> {
+    let bytes = read(path, limit)?;
+    if is_utf16(&bytes) {
+        return decode_utf16(&bytes).map_err(|error| unreadable(path, &error));
+    }
+
     String::from_utf8(bytes).map_err(|error| {
         let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
         End::Refused(format!("{}: line {line}: must be UTF-8", path.display()))
     })
 }
 
-/// Opens text as UTF-8, so that it can be read more than once. A pipe is copied to a temporary file.
-pub(crate) fn open_text(path: &Path) -> io::Result<File> {
-    let (mut source, mut start) = (source(path)?, Vec::new());
-    source.by_ref().take(2).read_to_end(&mut start)?;
-    // A redirection in Windows PowerShell writes UTF-16.
-    let utf16: Option<fn([u8; 2]) -> u16> = match start[..] {
-        [0xff, 0xfe] => Some(u16::from_le_bytes),
-        [0xfe, 0xff] => Some(u16::from_be_bytes),
-        _ if path != "-" && path.is_file() => return File::open(path),
-        _ => None,
-    };
-    if let Some(unit) = utf16 {
-        source.read_to_end(&mut start)?;
-        let units: Vec<_> = start.as_chunks().0.iter().copied().map(unit).collect();
-        return temporary_copy(String::from_utf16(&units).map_err(io::Error::other)?.as_bytes());
-    }
-    temporary_copy(start.chain(source))
+/// A redirection in Windows PowerShell writes UTF-16, with a byte order mark.
+fn is_utf16(start: &[u8]) -> bool {
+    matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
-fn temporary_copy(mut source: impl Read) -> io::Result<File> {
-    let copy = tempfile::tempfile().and_then(|mut copy| {
-        io::copy(&mut source, &mut copy)?;
-        copy.rewind()?;
-        Ok(copy)
-    });
-    copy.map_err(|error| {
+fn decode_utf16(bytes: &[u8]) -> io::Result<String> {
+    let unit = if bytes[0] == 0xff { u16::from_le_bytes } else { u16::from_be_bytes };
+    let units = bytes.as_chunks().0.iter().copied().map(unit);
+    char::decode_utf16(units).collect::<Result<_, _>>().map_err(io::Error::other)
+}
+
+/// Opens lines of text as UTF-8, so that they can be read more than once. A pipe is copied to a temporary file.
+pub(crate) fn open_text(path: &Path) -> io::Result<File> {
+    let mut source = source(path)?;
+    let mut start = Vec::new();
+    source.by_ref().take(2).read_to_end(&mut start)?;
+
+    if is_utf16(&start) {
+        let text = decode_utf16(&Limit::UTF_16.read(start.chain(source))?)?;
+        return temporary_copy(text.as_bytes());
+    }
+    if path != "-" && path.is_file() {
+        return File::open(path);
+    }
+    temporary_copy(BufReader::new(start.chain(source)))
+}
+
+/// Copies line by line, so that a stream without line ends is refused before it fills the disk.
+fn temporary_copy(mut source: impl BufRead) -> io::Result<File> {
+    let failed = |error: io::Error| {
         io::Error::other(format!(
             "cannot copy it to the temporary folder {}: {error}; set TMPDIR to a writable folder with enough space",
             std::env::temp_dir().display()
         ))
-    })
+    };
+
+    let mut copy = io::BufWriter::new(tempfile::tempfile().map_err(failed)?);
+    let mut line = Vec::new();
+    while source.by_ref().take(Limit::LINE.bytes + 1).read_until(b'\n', &mut line)? > 0 {
+        if line.len() as u64 > Limit::LINE.bytes {
+            return Err(Limit::LINE.exceeded("more"));
+        }
+        copy.write_all(&line).map_err(failed)?;
+        line.clear();
+    }
+
+    let mut copy = copy.into_inner().map_err(|error| failed(error.into_error()))?;
+    copy.rewind().map_err(failed)?;
+    Ok(copy)
 }

@@ -3,13 +3,13 @@
 mod stall;
 
 use crate::cli::{Send, pairs};
+use crate::input::{self, Limit};
 use crate::output::escape;
 use crate::{End, amqp};
 use packhorse_client::{Address, Confirm, Connection, Error, ErrorKind, Message, Producer, ProducerOptions};
 use packhorse_client_core::{Body, Draft};
 use stall::{Status, Watcher};
 use std::collections::VecDeque;
-use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -135,13 +135,13 @@ impl Progress {
 
 /// Returns the content of a file, of standard input or of the argument itself.
 pub(crate) fn read_body(text: Option<&str>, file: Option<&Path>) -> Result<Vec<u8>, End> {
-    let mut input = Vec::new();
+    let read = |path: &Path| {
+        let limit = if input::file_length(path).is_some() { Limit::BODY_FILE } else { Limit::BODY };
+        input::read(path, limit)
+    };
     match (text, file) {
-        (_, Some(file)) => crate::input::read(file),
-        (Some("-"), _) => match std::io::stdin().read_to_end(&mut input) {
-            Ok(_) => Ok(input),
-            Err(error) => Err(End::Usage(format!("cannot read standard input: {error}"))),
-        },
+        (_, Some(file)) => read(file),
+        (Some("-"), _) => read(Path::new("-")),
         (Some(text), _) => Ok(text.into()),
         (None, None) => Err(End::Usage(
             "a message body is required: a TEXT, - for standard input, --file PATH or --size BYTES".into(),

@@ -81,7 +81,7 @@ impl UsersFile {
 
     pub(crate) fn load_revision(&self) -> Result<Option<StoredUsers>, Error> {
         let path = self.path();
-        match fs::read_to_string(&path) {
+        match read_limited(&path) {
             Ok(text) => format::decode(&text)
                 .map(|users| Some(StoredUsers { users, revision: revision(&text) }))
                 .map_err(|why| {
@@ -105,6 +105,17 @@ impl UsersFile {
     }
 }
 
+fn read_limited(path: &std::path::Path) -> io::Result<String> {
+    const MAX_BYTES: u64 = 256 << 20;
+
+    let mut text = String::new();
+    io::Read::read_to_string(&mut io::Read::take(fs::File::open(path)?, MAX_BYTES + 1), &mut text)?;
+    if text.len() as u64 > MAX_BYTES {
+        return Err(io::Error::other(format!("it must have at most {MAX_BYTES} bytes")));
+    }
+    Ok(text)
+}
+
 impl UserStore for UsersFile {
     fn lock(&self) -> Result<Box<dyn Any>, Error> {
         Ok(Box::new(self.lock_file().map_err(|error| self.failed("lock", &error))?))
@@ -115,7 +126,7 @@ impl UserStore for UsersFile {
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {
-        self.save_revision(users, fs::read_to_string(self.path()).ok().and_then(|text| revision(&text)))
+        self.save_revision(users, read_limited(&self.path()).ok().and_then(|text| revision(&text)))
     }
 }
 

@@ -31,9 +31,19 @@ impl Shared {
     }
 
     /// Follows the orders of `input` until it ends; `count` is answered on `output` with `counter`.
-    pub(super) fn obey(&self, input: impl BufRead, counter: &AtomicU64, mut output: impl Write) {
-        for line in input.lines() {
-            let Ok(line) = line else { break };
+    pub(super) fn obey(&self, mut input: impl BufRead, counter: &AtomicU64, mut output: impl Write) {
+        const MAX_LINE_BYTES: usize = 1024;
+        loop {
+            let mut line = String::new();
+            match std::io::Read::take(&mut input, MAX_LINE_BYTES as u64).read_line(&mut line) {
+                Ok(0) | Err(_) => break,
+                Ok(MAX_LINE_BYTES) => {
+                    errln!("packhorse: a control command must be shorter than {MAX_LINE_BYTES} bytes");
+                    break;
+                }
+                Ok(length) => line.truncate(line[..length].trim_end().len()),
+            }
+
             let (word, number) = line.split_once(' ').unwrap_or((&line, ""));
             match (word, number.parse()) {
                 ("start", Ok(at)) => self.start_ns.store(at, Ordering::Relaxed),

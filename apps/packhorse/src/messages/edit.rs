@@ -49,7 +49,7 @@ impl Retry {
             };
             changes.insert(
                 field!(MessageFields.body).into(),
-                String::from_utf8(input::read(file)?).map_or_else(binary, Value::from),
+                String::from_utf8(input::read(file, input::Limit::EDITED_BODY)?).map_or_else(binary, Value::from),
             );
         } else if let Some(body) = &self.body {
             changes.insert(field!(MessageFields.body).into(), body.as_str().into());

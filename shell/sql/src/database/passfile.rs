@@ -12,7 +12,8 @@ pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
             .call_once(|| tracing::warn!("{} is ignored because others can access it; run chmod 600", path.display()));
         return None;
     }
-    find(&String::from_utf8_lossy(&std::fs::read(path).ok()?), wanted)
+    let text = super::service::read_limited(path);
+    find(&text.inspect_err(|error| tracing::warn!("{} is ignored: {error}", path.display())).ok()?, wanted)
 }
 
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {

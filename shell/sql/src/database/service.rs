@@ -2,7 +2,20 @@
 
 use super::options::known;
 use super::url::Environment;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+/// The limit for a service file or a password file.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+pub(super) fn read_limited(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(io::Error::other(format!("it must have at most {MAX_FILE_BYTES} bytes")));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
 
 /// Returns the options of a service, from the user's file or else from the system's.
 pub(super) fn lookup(service: &str, environment: Environment<'_>) -> Result<Vec<(&'static str, String)>, String> {
@@ -10,7 +23,7 @@ pub(super) fn lookup(service: &str, environment: Environment<'_>) -> Result<Vec<
     let system = environment("PGSYSCONFDIR").map(|directory| directory + "/pg_service.conf");
     let files = Vec::from_iter(own.into_iter().chain(system));
     for path in &files {
-        match std::fs::read_to_string(path) {
+        match read_limited(Path::new(path)) {
             Ok(text) => match section(&text, service) {
                 Some(options) => return options.map_err(|why| format!("{path}: {why}")),
                 None => continue,

@@ -30,7 +30,7 @@ pub(super) fn write_log(bench: &Bench, prepared: &[Xid]) -> Result<(), End> {
 
 fn read_log(path: &Path) -> Result<BTreeSet<Xid>, End> {
     let wrong = |why: &dyn std::fmt::Display| End::Refused(format!("{}: {why}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|e| wrong(&e))?;
+    let text = crate::input::read_text(path, crate::input::Limit::BRANCH_LOG)?;
     text.lines().map(|line| Xid::parse(line).map_err(|e| wrong(&e))).collect()
 }
 
