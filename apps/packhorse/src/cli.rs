@@ -359,6 +359,9 @@ pub(crate) struct Amqp {
         default_value = "127.0.0.1:5672"
     )]
     pub(crate) amqp: String,
+    /// Address of the broker's management API, which is asked for the AMQP address if --amqp does not give it
+    #[arg(long, env = "PACKHORSE_URL", hide_env_values = true)]
+    pub(crate) url: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsFiles,
     #[command(flatten)]
@@ -413,9 +416,6 @@ pub(crate) struct Send {
     /// Send the body as binary data even if it is valid UTF-8
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Address of the management API, used only to find out why sending is blocked
-    #[arg(long, env = "PACKHORSE_URL", hide_env_values = true)]
-    pub(crate) url: Option<String>,
     /// Deliver each message only after this time, in milliseconds or with a unit (30s, 2h)
     #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
     pub(crate) delay: Option<u64>,

@@ -37,13 +37,14 @@ mod request;
 mod send;
 mod server;
 mod store;
+mod target;
 mod tls;
 mod topics;
 mod tx;
 mod users;
 mod vhost;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use cli::{Cli, Queue, Tx, Verb};
 use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
 use std::process::ExitCode;
@@ -79,7 +80,10 @@ enum End {
 }
 
 fn main() -> ExitCode {
-    let end = parse().map_or_else(|error| print_usage(&error), |cli| run(cli.verb));
+    let end = match parse() {
+        Ok((Cli { mut verb }, matches)) => target::resolve(&mut verb, &matches).and_then(|()| run(verb)),
+        Err(error) => print_usage(&error),
+    };
     if let Some(error) = output::failure() {
         errln!("packhorse: cannot write to standard output: {error}");
     }
@@ -97,12 +101,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse() -> Result<Cli, clap::Error> {
+fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
     let mut command = Cli::command();
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     caution::warn(&command, &matches);
-    Ok(cli)
+    Ok((cli, matches))
 }
 
 /// Prints the help, the version or an error in the arguments.

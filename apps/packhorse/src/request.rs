@@ -36,7 +36,7 @@ pub(crate) struct Request {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    amqp: Amqp,
+    pub(crate) amqp: Amqp,
 }
 
 pub(crate) fn run(args: &Request) -> CommandResult {

@@ -13,6 +13,18 @@ pub struct Health {
     pub status: String,
 }
 
+/// Where the broker serves AMQP.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Listeners {
+    /// As in the status.
+    pub broker_id: Option<String>,
+    /// The bound addresses without TLS.
+    pub amqp: Vec<String>,
+    /// The bound addresses with TLS.
+    pub amqps: Vec<String>,
+}
+
 keywords! {
     /// The lifecycle state of the broker.
     pub enum BrokerState {
@@ -196,4 +208,4 @@ pub struct Redundancy {
     pub outbox_oldest_age_ms: u64,
 }
 
-responses!(Status);
+responses!(Listeners, Status);

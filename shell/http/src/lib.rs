@@ -21,6 +21,7 @@ mod failpoints;
 mod forwards;
 mod gateway;
 mod internal;
+mod listeners;
 mod messages;
 mod metrics;
 mod monitored;

@@ -39,6 +39,7 @@ pub struct Node {
     reloaded_config: Mutex<Option<serde_json::Value>>,
     reloader: OnceLock<Box<dyn Fn(ReloadRequest) + Send + Sync>>,
     pub(crate) monitoring: OnceLock<Monitoring>,
+    pub(crate) amqp: OnceLock<crate::listeners::AmqpAddresses>,
     tls: OnceLock<SharedServerTls>,
     users: OnceLock<(Arc<Accounts>, Checker)>,
     phase: Mutex<Phase>,
@@ -66,6 +67,7 @@ impl Node {
             reloaded_config: Mutex::new(None),
             reloader: OnceLock::new(),
             monitoring: OnceLock::new(),
+            amqp: OnceLock::new(),
             tls: OnceLock::new(),
             users: OnceLock::new(),
             phase: Mutex::new(Phase::Recovering),
@@ -81,6 +83,11 @@ impl Node {
             #[cfg(feature = "failpoints")]
             failpoints: Mutex::new(None),
         }
+    }
+
+    /// Sets the addresses of the AMQP listeners without and with TLS.
+    pub fn set_amqp_addresses(&self, plain: Vec<std::net::SocketAddr>, tls: Vec<std::net::SocketAddr>) {
+        self.amqp.get_or_init(|| crate::listeners::AmqpAddresses { plain, tls });
     }
 
     /// Gives the process failpoints.

@@ -6,8 +6,8 @@ use crate::erased::erase;
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::users::{self, permissions, tokens};
 use crate::{
-    backup, catalog, clients, definitions, exchanges, forwards, network, operations, purge, queues, reload, settings,
-    topics, transactions, vhosts,
+    backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations, purge, queues, reload,
+    settings, topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -44,6 +44,7 @@ routes! {
     fn broker() -> Router<Arc<App>>, at "/api/v1" {
         GET "/openapi.json" Login => api::openapi;
         GET "/status" Viewer => api::status;
+        GET "/listeners" Login => listeners::get_listeners;
         GET "/config" Viewer => api::config;
         POST "/config/reload" Admin => reload::reload;
         POST "/backup" Admin => backup::backup;

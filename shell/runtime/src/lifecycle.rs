@@ -71,6 +71,7 @@ impl Running {
         let others = layered_addresses.chain([http_address]).chain(https_address);
         users::check_exposure(&config.effective, &accounts, amqp.iter().map(Bound::address).chain(others))?;
         let reachable = Reachable { plain: amqp.iter().map(Bound::address).collect(), tls: layered.amqps() };
+        node.set_amqp_addresses(reachable.plain.clone(), reachable.tls.clone());
         let network = Arc::new(Network::new(&config.effective, reachable)?);
         let registry = Arc::new(Registry::new(Arc::clone(&mailboxes[0])));
         let sharing = users::share(&config.effective, &accounts, &registry, &network);

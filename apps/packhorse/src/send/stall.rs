@@ -59,7 +59,7 @@ impl Watcher {
 /// The default HTTP port is assumed only for the default AMQP port. Otherwise it could belong to another broker.
 fn management_url(args: &Send) -> Option<String> {
     let is_default = Endpoint::amqp(&args.amqp.amqp).is_ok_and(|amqp| amqp.is_loopback() && amqp.port == AMQP_PORT);
-    args.url.clone().or_else(|| is_default.then(|| format!("127.0.0.1:{HTTP_PORT}")))
+    args.amqp.url.clone().or_else(|| is_default.then(|| format!("127.0.0.1:{HTTP_PORT}")))
 }
 
 fn watch(changes: &mpsc::Receiver<Status>, api: Option<&Online>, address: &str, count: u64) {

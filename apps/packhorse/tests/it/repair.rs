@@ -5,8 +5,11 @@ mod backlog;
 mod definitions;
 mod everyday;
 mod explain;
+mod inputs;
 mod messages;
+mod providers;
 mod rabbitmq;
+mod targets;
 mod transfer;
 
 use crate::common::Broker;
