@@ -84,7 +84,7 @@ mod tests {
             for properties in [all, Properties::default()] {
                 let (envelope, mut buffers, mut content) =
                     (Envelope { exchange: "e", key: "k" }, Buffers::default(), Vec::new());
-                let incoming = Incoming { envelope, properties, length: 1, delay_ms: 0, broker_ms: 0 };
+                let incoming = Incoming { envelope, properties, length: 1, broker_ms: 0 };
                 let head = incoming.encode(&mut buffers, &mut content).unwrap().head;
                 content.push(b'x');
                 let message = Outgoing::whole(Delivery { head: &head, deliveries: 0, overlay: None }, &content);

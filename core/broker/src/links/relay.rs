@@ -59,8 +59,6 @@ pub(super) struct Relay {
     pub(super) next: Option<Addressee>,
     /// The addressee of all messages, if the link has an address that is no queue or topic.
     pub(super) fixed: Option<Addressee>,
-    /// Set if an exchange delays the latest large message.
-    pub(super) delayed_upload: Option<Arc<Delayed>>,
     latest: LatestAddress,
     /// Memory for routing through exchanges.
     pub(super) search: crate::topology::Search,

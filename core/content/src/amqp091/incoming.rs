@@ -20,8 +20,6 @@ pub struct Incoming<'a> {
     pub properties: Properties<'a>,
     /// The length of its body.
     pub length: u32,
-    /// The delay that an exchange gives it.
-    pub delay_ms: u64,
     /// Broker time, in milliseconds.
     pub broker_ms: u64,
 }
@@ -124,7 +122,6 @@ impl Incoming<'_> {
         if let Some(priority) = self.properties.priority {
             (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
         }
-        head.delay_by(self.delay_ms);
         if let Some(text) = self.properties.expiration.map(String::from_utf8_lossy) {
             let ttl_ms = text.parse().ok().filter(|ms| *ms <= MAX_DURATION_MS).ok_or_else(|| {
                 Error::new(

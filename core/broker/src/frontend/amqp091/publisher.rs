@@ -225,15 +225,16 @@ impl Publisher {
         broker
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
-        let (fate, delay_ms) = match relay.address_exchange(
+        let fate = match relay.address_exchange(
             broker,
             (&shared.session.peer.host_prefix, envelope),
             properties.headers.unwrap_or_default(),
             &[],
         ) {
-            Ok(routing) if routing.copies > 0 => (Fate::Stored(routing.copies), routing.delay_ms),
-            Ok(_) => (if is_mandatory { Fate::Returned } else { Fate::Dropped }, 0),
-            Err(error) if error.kind == ErrorKind::NotJoined => (Fate::Refused(error.into()), 0),
+            Ok(routing) if routing.copies > 0 => Fate::Stored(routing.copies),
+            Ok(_) if is_mandatory => Fate::Returned,
+            Ok(_) => Fate::Dropped,
+            Err(error) if error.kind == ErrorKind::NotJoined => Fate::Refused(error.into()),
             Err(error) => return Err(error.into()),
         };
         if is_mandatory && matches!(fate, Fate::Stored(1)) {
@@ -241,7 +242,7 @@ impl Publisher {
         }
         let user = shared.session.peer.user.user().filter(|_| broker.env().populates_user_id);
         let stored = Properties { user_id: user.map(|name| name.as_bytes()).or(properties.user_id), ..properties };
-        let incoming = Incoming { envelope, properties: stored, length, delay_ms, broker_ms: broker.env().broker_ms };
+        let incoming = Incoming { envelope, properties: stored, length, broker_ms: broker.env().broker_ms };
         let arrival = incoming.encode(&mut shared.buffers, &mut self.content).map_err(Error::from)?;
         if let Fate::Returned = fate {
             self.content.clear();

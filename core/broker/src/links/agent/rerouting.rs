@@ -213,7 +213,6 @@ impl Rerouter {
         }
         let (Sender { producer, txns, .. }, mut payload) = (&mut self.sender, Payload::Slice(&part));
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
-            let part = if is_first { producer.mark_upload(broker, part.clone()) } else { part.clone() };
             part.chunks(LARGE_FROM_BYTES).try_for_each(|chunk| broker.write_large(producer, part.slice_ref(chunk)))?;
             if !is_last {
                 return Ok(None);

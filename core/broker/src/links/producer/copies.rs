@@ -124,10 +124,6 @@ impl Broker<'_> {
 impl Producer {
     /// Returns how many queues may get the message that is arriving.
     pub(super) fn most_copies(&self, broker: &Broker<'_>) -> usize {
-        if let Some(delayed) = self.relay.as_ref().and_then(|relay| relay.delayed_upload.as_ref()) {
-            return broker.topology.forwarding().expand(&delayed.addresses(broker), |_| None).len();
-        }
-
         let own = Addressee::One(Recipient::Found(self.route));
         let sources = broker.addresses_of(
             self.relay.as_ref().and_then(|relay| relay.next.as_ref().or(relay.fixed.as_ref())).unwrap_or(&own),

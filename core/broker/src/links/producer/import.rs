@@ -1,6 +1,6 @@
 //! Brings a spooled body into its stored form, chunk by chunk, while its message waits in the producer's backlog.
 
-use super::upload::Upload;
+use super::upload::{Sending, Upload};
 use super::{BUFFERED_BYTES, Backlogged, LARGE_FROM_BYTES, Plan, Producer, Publish, Published, Resumed};
 use crate::content::stream::{ImportStep, Importer};
 use crate::error::{Error, ErrorKind};
@@ -31,8 +31,7 @@ enum Output {
 pub(super) struct Import {
     /// The destination that the message has named, if its producer is a relay.
     addressee: Option<Addressee>,
-    /// How many queues may get the message.
-    copies: usize,
+    sending: Sending,
     body: SpoolReader,
     importer: Importer,
     read: Read,
@@ -55,7 +54,7 @@ impl Import {
         if let Read::Done(chunk) = &mut self.read {
             let chunk = chunk.take();
             self.read = Read::Idle;
-            self.convert(broker, link, chunk)?;
+            self.convert(broker, chunk)?;
         }
         if self.importer.is_done() {
             return Poll::Ready(Ok(()));
@@ -69,7 +68,7 @@ impl Import {
         Poll::Pending
     }
 
-    fn convert(&mut self, broker: &mut Broker<'_>, link: LinkRef, chunk: Option<Bytes>) -> Result<(), Error> {
+    fn convert(&mut self, broker: &mut Broker<'_>, chunk: Option<Bytes>) -> Result<(), Error> {
         let range = self.importer.next_read();
         let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start) else {
             let text = format!("the message's temporary file is unreadable at byte {}; send it again", range.start);
@@ -78,13 +77,12 @@ impl Import {
 
         let bytes = match self.importer.push(chunk)? {
             ImportStep::Measuring => return Ok(()),
-            ImportStep::Front { bytes, stored_length } => {
-                if stored_length > LARGE_FROM_BYTES as u64 {
-                    self.output = Output::Files(Upload::create(broker, link, self.copies, &bytes));
-                }
-                bytes
+            ImportStep::Front { bytes, stored_length } if stored_length > LARGE_FROM_BYTES as u64 => {
+                let (upload, start) = Upload::create(broker, &self.sending, bytes);
+                self.output = Output::Files(upload);
+                start
             }
-            ImportStep::Body(bytes) => bytes,
+            ImportStep::Front { bytes, .. } | ImportStep::Body(bytes) => bytes,
         };
         match &mut self.output {
             Output::Memory(content) => content.extend_from_slice(&bytes),
@@ -111,9 +109,10 @@ impl Broker<'_> {
         body: SpoolReader,
         importer: Importer,
     ) -> Published {
-        let copies = from.most_copies(self);
+        let sending = from.sending(self);
         let addressee = from.relay.as_mut().and_then(|relay| relay.next.take());
-        let import = Import { addressee, copies, body, importer, read: Read::Idle, output: Output::Memory(Vec::new()) };
+        let import =
+            Import { addressee, sending, body, importer, read: Read::Idle, output: Output::Memory(Vec::new()) };
 
         if from.backlog.is_empty() {
             self.cx.outbox.answer(from.link, Answer::Producer(ProducerSignal::Backlogged));

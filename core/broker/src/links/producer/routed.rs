@@ -5,7 +5,7 @@
 
 mod delayed;
 
-pub(in crate::links) use delayed::{delay_queue, without_delay};
+pub(in crate::links) use delayed::{delay_queue, mark_start, without_delay};
 
 use super::{Producer, Publish, Published};
 use crate::content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
@@ -30,7 +30,6 @@ const MAX_KEYS: usize = 1024;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Routing {
     pub(crate) copies: usize,
-    pub(crate) delay_ms: u64,
 }
 
 /// Returns the full name for a name in the virtual host with this prefix.
@@ -132,56 +131,20 @@ impl Addresses<'_> {
     }
 }
 
-impl Producer {
-    fn relay_mut(&mut self) -> &mut Relay {
-        self.relay.as_mut().expect("the producer is a relay")
-    }
-
-    /// Sets the destinations of a relay's next message.
-    pub(in crate::links) fn address_next(&mut self, to: Addressee) {
-        self.relay_mut().next = Some(to);
-    }
-
-    /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts it if it has none.
-    /// All names are those within the virtual host with `prefix`.
-    pub(crate) fn address_exchange(
-        &mut self,
-        broker: &mut Broker<'_>,
-        (prefix, to): (&str, Envelope<'_>),
-        headers: Table<'_>,
-        avoided: &[&str],
-    ) -> Result<Routing, Error> {
-        let chosen = self.choose_queues(broker, (prefix, to), headers, avoided)?;
-        let copies = match &chosen {
-            Addressee::Routed(routes) => routes.len(),
-            Addressee::Delayed(delayed) => delayed.undelayed.len() + 1,
-            _ => 1,
-        };
-
-        if copies == 0 {
-            // The agent keeps a dead letter that has no route.
-            if self.link.connection != crate::mail::AGENT || self.user != Principal::System {
-                let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
-                broker.cx.record_unrouted(exchange, "no queue matches at the exchange");
-            }
-            check_unroutable(broker)?;
-        }
-
-        self.address_next(chosen);
-        Ok(Routing { copies, delay_ms: 0 })
-    }
-
+impl Relay {
+    /// Returns the queues that store a message for an exchange, except for those in `avoided`.
     fn choose_queues(
         &mut self,
         broker: &Broker<'_>,
+        user: &Principal,
         (prefix, to): (&str, Envelope<'_>),
         headers: Table<'_>,
         avoided: &[&str],
     ) -> Result<Addressee, Error> {
         let addresses = broker.addresses();
-        let Relay { search, routes, full_name, .. } = &mut **self.relay.as_mut().expect("the producer is a relay");
+        let Relay { search, routes, full_name, .. } = self;
         let exchange = qualify(prefix, to.exchange, full_name);
-        addresses.check_exchange(&self.user, exchange)?;
+        addresses.check_exchange(user, exchange)?;
 
         let mut all_keys = Vec::from_iter(routing_keys(headers));
         if all_keys.len() >= MAX_KEYS {
@@ -202,7 +165,7 @@ impl Producer {
         };
 
         if to.exchange.is_empty() && Temporary::parse(queue_of(to.key)).is_some() {
-            return match addresses.find_addressee(&self.user, queue_of(to.key), false) {
+            return match addresses.find_addressee(user, queue_of(to.key), false) {
                 Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(Addressee::Routed(Vec::new())),
                 found => found,
             };
@@ -210,7 +173,7 @@ impl Producer {
         if to.exchange.is_empty() {
             for key in keys {
                 let queue = qualify(prefix, key, full_name);
-                addresses.cx.access.authorize(&self.user, Right::Send, queue)?;
+                addresses.cx.access.authorize(user, Right::Send, queue)?;
                 add(queue);
             }
             return Ok(take_routes(routes));
@@ -238,6 +201,47 @@ impl Producer {
         routes.sort_unstable_by_key(|route| route.queue);
         routes.dedup_by_key(|route| route.queue);
         Ok(Addressee::Delayed(Arc::new(Delayed { route, undelayed: std::mem::take(routes) })))
+    }
+}
+
+impl Producer {
+    fn relay_mut(&mut self) -> &mut Relay {
+        self.relay.as_mut().expect("the producer is a relay")
+    }
+
+    /// Sets the destinations of a relay's next message.
+    pub(in crate::links) fn address_next(&mut self, to: Addressee) {
+        self.relay_mut().next = Some(to);
+    }
+
+    /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts it if it has none.
+    /// All names are those within the virtual host with `prefix`.
+    pub(crate) fn address_exchange(
+        &mut self,
+        broker: &mut Broker<'_>,
+        (prefix, to): (&str, Envelope<'_>),
+        headers: Table<'_>,
+        avoided: &[&str],
+    ) -> Result<Routing, Error> {
+        let relay = self.relay.as_mut().expect("the producer is a relay");
+        let chosen = relay.choose_queues(broker, &self.user, (prefix, to), headers, avoided)?;
+        let copies = match &chosen {
+            Addressee::Routed(routes) => routes.len(),
+            Addressee::Delayed(delayed) => delayed.undelayed.len() + 1,
+            _ => 1,
+        };
+
+        if copies == 0 {
+            // The agent keeps a dead letter that has no route.
+            if self.link.connection != crate::mail::AGENT || self.user != Principal::System {
+                let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
+                broker.cx.record_unrouted(exchange, "no queue matches at the exchange");
+            }
+            check_unroutable(broker)?;
+        }
+
+        self.address_next(chosen);
+        Ok(Routing { copies })
     }
 
     /// Sets the destinations of a relay's next message, which has waited at delayed exchanges. Counts it if it has none.
@@ -275,7 +279,7 @@ impl Producer {
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Addressee, Error> {
-        let delayed_upload = self.relay.as_mut().and_then(|relay| relay.delayed_upload.take());
+        let delayed_upload = self.upload.as_mut().and_then(|upload| upload.delayed.take());
         let is_unmarked_file = message.payload.file().is_some() && delayed_upload.is_none();
 
         let to = match to {
@@ -310,9 +314,7 @@ impl Producer {
             message.pacing = Pacing::Refusable;
         }
 
-        if let Some(delayed) = delayed_upload
-            && message.payload.file().is_some()
-        {
+        if let Some(delayed) = delayed_upload {
             broker.addresses().check_exchange(&self.user, &address.0)?;
             return Ok(Addressee::Delayed(delayed));
         }

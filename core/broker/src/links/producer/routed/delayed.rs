@@ -6,9 +6,9 @@ use crate::content::amqp10::opaque_head;
 use crate::content::amqp091::{DELAY_HEADER, Mark, readdress};
 use crate::content::schedule::Schedule;
 use crate::error::{Error, ErrorKind};
-use crate::links::relay::{Addressee, Delayed};
+use crate::links::relay::{Addressee, Delayed, Relay};
 use crate::links::{Broker, LARGE_FROM_BYTES};
-use crate::mail::Payload;
+use crate::mail::{Payload, Principal};
 use crate::topology::DelayedRoute;
 use bytes::Bytes;
 use packhorse_amqp091::{Table, Value};
@@ -48,39 +48,37 @@ pub(in crate::links) fn without_delay(head: Head, now_ms: u64) -> Head {
     Head { arrived_ms: now_ms, flags: head.flags.without(HeadFlags::DELAYED), ..head }
 }
 
+/// Returns what is stored for the first piece of a large message, and the route if an exchange delays the message.
+/// A file cannot change later, so the piece gets that route now.
+pub(in crate::links) fn mark_start(
+    broker: &Broker<'_>,
+    user: &Principal,
+    to: Option<&Addressee>,
+    start: Bytes,
+) -> (Bytes, Option<Arc<Delayed>>) {
+    match to {
+        Some(Addressee::Delayed(delayed)) => (delayed.mark(&start), Some(delayed.clone())),
+        Some(Addressee::Exchange(address)) if let Some(delayed) = find_delay(broker, user, address, &start) => {
+            let (_, envelope) = super::envelope_of(address);
+            (delayed.mark(&readdress(&start, envelope)), Some(delayed))
+        }
+        _ => (start, None),
+    }
+}
+
+/// Routes a message of another protocol on trial, and returns the result if an exchange delays the message.
+fn find_delay(broker: &Broker<'_>, user: &Principal, to: &(String, String), start: &[u8]) -> Option<Arc<Delayed>> {
+    let headers = super::headers_of(&opaque_head(0, true, 0), start);
+    if requested_delay_ms(Table(&headers)) == 0 {
+        return None;
+    }
+    match Relay::default().choose_queues(broker, user, super::envelope_of(to), Table(&headers), &[]) {
+        Ok(Addressee::Delayed(delayed)) => Some(delayed),
+        _ => None,
+    }
+}
+
 impl Producer {
-    /// Returns what is stored for the first piece of a large message. A file cannot change later, so the piece gets its
-    /// route now if an exchange delays the message.
-    pub(in crate::links) fn mark_upload(&mut self, broker: &mut Broker<'_>, start: Bytes) -> Bytes {
-        let Some(relay) = &mut self.relay else { return start };
-        relay.delayed_upload = None;
-
-        let (delayed, start) = match relay.next.clone().or_else(|| relay.fixed.clone()) {
-            Some(Addressee::Delayed(delayed)) => (delayed, start),
-            Some(Addressee::Exchange(to)) => match self.find_delay(broker, &to, &start) {
-                Some(delayed) => (delayed, readdress(&start, super::envelope_of(&to).1).into()),
-                None => return start,
-            },
-            _ => return start,
-        };
-
-        let marked = delayed.mark(&start);
-        self.relay_mut().delayed_upload = Some(delayed);
-        marked
-    }
-
-    /// Routes a message of another protocol on trial, and returns the result if an exchange delays the message.
-    fn find_delay(&mut self, broker: &mut Broker<'_>, to: &(String, String), start: &[u8]) -> Option<Arc<Delayed>> {
-        let headers = super::headers_of(&opaque_head(0, true, 0), start);
-        if requested_delay_ms(Table(&headers)) == 0 {
-            return None;
-        }
-        match self.choose_queues(broker, super::envelope_of(to), Table(&headers), &[]) {
-            Ok(Addressee::Delayed(delayed)) => Some(delayed),
-            _ => None,
-        }
-    }
-
     /// Prepares a message for its wait, and returns the queues that store it now.
     pub(super) fn hold_back(
         &mut self,
@@ -123,7 +121,6 @@ impl Producer {
         }
 
         self.address_next(Addressee::Delayed(delayed.clone()));
-        let marked = self.mark_upload(broker, marked);
         let written = broker.write_large(self, marked);
         self.relay_mut().next = None;
         written.map(|()| broker.finish_large(self))

@@ -14,7 +14,7 @@ fn a_delayed_message_goes_to_the_queues_that_are_bound_when_it_is_due() {
         c.expect(world, &format!("{EXCHANGE}; queue q +auto-delete; bind later q k; consume q"), "");
         c.expect(world, "queue unbound; bind later unbound k; confirms", "");
         c.expect(world, "send later k x x-delay=5000 priority=3", "ack:1");
-        c.expect(world, "send later k w x-delay=4000", "ack:2");
+        c.expect(world, "send later k 1500000 x-delay=4000", "ack:2");
         c.expect(world, "cancel q; delete unbound; queue unbound", "");
         c.expect(world, "send later k y x-delay=6000 +mandatory", "ack:3");
 
@@ -25,7 +25,7 @@ fn a_delayed_message_goes_to_the_queues_that_are_bound_when_it_is_due() {
         c.expect(world, "", "");
         world.pass(2_200);
 
-        c.expect(world, "", "w x y");
+        c.expect(world, "", "1500000 x y");
         assert_eq!((&*c.key, Table(&c.headers).get("x-delay")), ("k", Some(Value::I32(-6000))));
         assert_eq!(["new", "unbound"].map(|queue| world.counts(queue).0), [3, 0]);
     });
@@ -75,7 +75,7 @@ fn only_the_routes_through_the_delayed_exchange_wait() {
         c.expect(world, &format!("{EXCHANGE}; queue q; bind later q k; chain amq.fanout later -"), "");
         c.expect(world, "queue now; bind amq.fanout now -", "");
 
-        for body in ["x", "y"] {
+        for body in ["x", "y", "1500000"] {
             c.expect(world, &format!("send amq.fanout k {body} x-delay=1000"), "");
             c.drain(world, "now", body);
             c.drain(world, "q", "");
@@ -115,14 +115,15 @@ fn the_messages_of_other_protocols_wait_in_the_same_way() {
     each(|world: &mut World| {
         let mut c = Rabbit::connect(world);
         c.expect(world, EXCHANGE, "");
-        for body in ["y", "z"] {
+        let large = "x".repeat(1_500_000);
+        for body in ["y", &large] {
             let send = format!("SEND destination:/exchange/later/k x-delay:1000 receipt:1|{body}");
             world.stomp("").expect(world, &send, "RECEIPT 1");
         }
 
         c.expect(world, "queue q; bind later q k; consume q", "");
         world.pass(1_100);
-        c.expect(world, "", "y z");
+        c.expect(world, "", "y 1500000");
         assert_eq!(c.key, "k");
     });
 }
@@ -142,4 +143,20 @@ fn a_delay_needs_only_the_right_to_send_and_no_client_reaches_the_waiting_messag
         world.pass(1_100);
         Rabbit::connect_as(world, "bob").drain(world, "q", "x");
     });
+}
+
+#[test]
+fn a_message_that_its_route_makes_large_is_delayed_too() {
+    crate::world::in_one(
+        |_| {},
+        |world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, &format!("{EXCHANGE}; queue q; bind later q k; consume q"), "");
+            for length in [1_048_376, 1_048_426, 1_048_476] {
+                c.expect(world, &format!("send later k {length} x-delay=1000"), "");
+                world.pass(1_100);
+                c.expect(world, "", &length.to_string());
+            }
+        },
+    );
 }
