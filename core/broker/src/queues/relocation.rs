@@ -139,6 +139,13 @@ impl Driver {
         let Some(InFlight { relocation, spilled, replacement }) = self.relocations.in_flight.get_mut(&from) else {
             return;
         };
+        if relocation.token.is_none() && topology.has_private_letters(&cx.config, from.queue, reason_of(relocation)) {
+            let key = relocation.key;
+            self.relocations.in_flight.remove(&from);
+            self.change(cx, from.queue, |queue, turn, out| queue.discard_private(key, turn, out));
+            return;
+        }
+
         let target = match relocation.token {
             Some(command) => self.relocations.moves.get(&command).map(|progress| progress.to),
             None => {

@@ -1,10 +1,11 @@
 //! Transient queues, which any shard creates at once and without a record.
 
 use super::{Topology, default_settings};
+use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, QueueDefinition, QueuesMail};
-use packhorse_model::{Address, QueueId, QueueKind, QueueName, ShardId, Temporary};
+use packhorse_model::{Address, AddressRule, QueueId, QueueKind, QueueName, Reason, ShardId, Temporary};
 use std::sync::Arc;
 
 /// The ids of one run. Those of a later run are higher, so another broker never confuses them.
@@ -20,6 +21,21 @@ impl Topology {
     /// Returns the user who created a queue, unless that was done without an account.
     pub(crate) fn creator(&self, id: QueueId) -> Option<&Arc<str>> {
         self.creators.of(id)
+    }
+
+    /// Returns whether the messages that leave a queue for `reason` must stay out of other queues. That holds for a
+    /// temporary destination, unless the target was chosen for temporary destinations in particular.
+    pub(crate) fn has_private_letters(&self, config: &Config, source: QueueId, reason: Reason) -> bool {
+        let Some(queue) = self.directory.by_id(source) else { return false };
+        if Temporary::parse(queue.address()).is_none() {
+            return false;
+        }
+
+        let setting = if reason == Reason::Expired { "expiry" } else { "dead_letter" };
+        let has_rule = AddressRule::matching(self.rules(), queue.address())
+            .iter()
+            .any(|rule| rule.pattern.as_str().starts_with("$temp.") && rule.settings.get(setting).is_some());
+        !has_rule && self.own_settings(config, queue).get(setting).is_none()
     }
 
     /// Defines the queue behind a temporary name, within the queue limit of `user`. The caller must create it.
