@@ -149,6 +149,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 selector: selector.clone(),
                 shared: Some(*shared),
                 no_local: Some(*no_local),
+                ..SubscriptionArguments::default()
             });
             let show = |one: Answer<api::Subscription>| {
                 outln!("subscription {} {}", escape(&one.queue), creation(one.status));

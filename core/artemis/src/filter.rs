@@ -35,7 +35,7 @@ fn translate(text: &str, pairs: &[[&'static str; 2]], from: usize) -> String {
 
 /// What a filter says in the terms of JMS.
 ///
-/// It displays exactly as the client wrote it, because the client deletes a durable subscription whose filter differs.
+/// It displays as the JMS client writes it. Other clients may spell the same filter differently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     /// Empty if there is none.
@@ -45,6 +45,9 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// The longest text of a filter, in bytes. It has room for the longest selector and client id.
+    pub const MAX_BYTES: usize = 128 * 1024;
+
     /// Reads a filter. The selector is not checked.
     pub fn parse(text: &str) -> Filter {
         let split = text.rsplit_once(NO_LOCAL).and_then(|(before, id)| {
@@ -57,6 +60,31 @@ impl Filter {
         Filter { selector: translate(selector, pairs, 0), no_local: split.map(|(_, id)| id.into()) }
     }
 
+    /// Returns the text as the resource adapter writes it, which leaves a selector untranslated.
+    pub fn untranslated(&self) -> String {
+        self.with_no_local(self.selector.clone())
+    }
+
+    /// Returns whether a filter's text must be stored in order to show every client the same text again.
+    pub fn is_ambiguous(text: &str) -> bool {
+        let filter = Filter::parse(text);
+        let is_blank = !filter.selector.is_empty() && filter.selector.trim().is_empty();
+        is_blank || filter.to_string() != text || filter.untranslated() != text
+    }
+
+    /// Returns whether both filters are equal but for blanks around the selector.
+    pub fn is_equivalent(&self, other: &Filter) -> bool {
+        self.selector.trim() == other.selector.trim() && self.no_local == other.no_local
+    }
+
+    fn with_no_local(&self, selector: String) -> String {
+        match &self.no_local {
+            None => selector,
+            Some(id) if selector.is_empty() => format!("{NO_LOCAL}{id}'"),
+            Some(id) => format!("{selector}{AND}{NO_LOCAL}{id}'"),
+        }
+    }
+
     /// Returns a word that only Artemis gives a meaning.
     pub fn unsupported(&self) -> Option<&str> {
         words(&self.selector).find(|word| ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"].contains(word))
@@ -65,9 +93,7 @@ impl Filter {
 
 impl std::fmt::Display for Filter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&translate(&self.selector, &WORDS, 1))?;
-        let and = if self.selector.is_empty() { "" } else { AND };
-        self.no_local.iter().try_for_each(|id| write!(f, "{and}{NO_LOCAL}{id}'"))
+        f.write_str(&self.with_no_local(translate(&self.selector, &WORDS, 1)))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
 use packhorse_access::{Access, Principal, Role};
-use packhorse_model::{Now, QueueId, QueueKind, QueueName, Seed, ShardId};
+use packhorse_model::{Now, QueueId, QueueKind, QueueName, Seed, ShardId, split_host};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -72,6 +72,13 @@ impl Context {
     /// whoever was told it may reply there.
     pub(crate) fn may_use_temporary(&self, user: &Principal, name: &QueueName) -> bool {
         name.is_temporary() && self.access.role(user).is_some_and(|role| role != Role::Viewer)
+    }
+
+    /// Returns whether `user` must not learn if a destination exists: it has no right on the name, and that is in a virtual
+    /// host other than `/`, or the user has no right in `/` either.
+    pub(crate) fn hides(&self, user: &Principal, name: &str) -> bool {
+        let is_in_root = split_host(name).0.is_empty();
+        self.access.rights(user, name).is_empty() && (!is_in_root || self.access.authorize_host(user, "").is_err())
     }
 
     /// Returns whether other nodes must know of a queue, because it gets the topic messages that are published there.

@@ -45,7 +45,9 @@ pub(crate) use queue::{
     Subscription,
 };
 pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
-pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, TopicsMail, stable_hash};
+pub(crate) use topics::{
+    Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail, stable_hash,
+};
 pub(crate) use xa::{XaMail, XaMode, XaQuery, XaRequest};
 
 use crate::command::{Command, Reply};

@@ -44,6 +44,9 @@ pub struct Subscription {
     pub shared: bool,
     pub selector: Option<String>,
     pub no_local: bool,
+    /// Whether an operator has defined it. Clients then cannot change its filters, and need `delete` to remove it.
+    #[serde(default)]
+    pub configured: bool,
     pub consumers: u64,
     /// Unacknowledged messages.
     pub messages: u64,
@@ -76,6 +79,12 @@ pub struct SubscriptionArguments {
     pub shared: Option<bool>,
     pub selector: Option<String>,
     pub no_local: Option<bool>,
+    /// True by default. With false, clients can replace or remove the subscription as if they had created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub configured: Option<bool>,
+    /// The spelling of `selector` and `no_local` that Core clients are shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub core_filter: Option<String>,
 }
 
 responses!(Topic, TopicPage, Subscription, SubscriptionPage);

@@ -151,3 +151,42 @@ fn an_imported_configuration_runs() {
     assert!(settings.contains("lost") && settings.contains("drop-oldest"), "{settings}");
     assert!(exported.contains("JMSPriority > 4") && exported.contains("\"shop\""), "{exported}");
 }
+
+#[test]
+fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
+    const FILTER: &str = "AMQPriority > 4 AND JMSTimestamp > 0";
+    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (broker, other) = (Broker::start(dir.path(), &[]), Broker::start(other_dir.path(), &[]));
+
+    let [address, name, filter] = &mut <[Vec<u8>; 3]>::default();
+    let queue = NewQueue {
+        address: Text::new("t", address),
+        name: Text::new("s", name),
+        filter: Some(Text::new(FILTER, filter)),
+        durable: true,
+    };
+    let create = Packet::CreateSharedQueue {
+        queue,
+        routing: MULTICAST,
+        responds: true,
+        max_consumers: None,
+        purges: None,
+        attributes: QueueAttributes::default(),
+    };
+    let mut client = Client::connect(&broker);
+    assert_eq!([client.log_in(10, "", ""), client.call(10, &create)], [None; 2]);
+
+    let exported = broker.done(&["definitions", "export"]);
+    assert!(exported.contains("configured = false") && exported.contains(FILTER), "{exported}");
+    let path = dir.path().join("definitions.toml");
+    let import = |document: &str| {
+        std::fs::write(&path, document).unwrap();
+        other.done(&["definitions", "import", path.to_str().unwrap()]);
+        other.done(&["definitions", "export"])
+    };
+    assert_eq!(import(&exported), exported);
+
+    // Without the key, the document is an operator's definition.
+    let operators = exported.replace("configured = false\n", "");
+    assert_eq!(import(&operators), operators);
+}

@@ -5,10 +5,11 @@ use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
     Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicTotals,
 };
-use crate::mail::{Binding, ClientKey, CommandStep, Principal, REGISTRY, SubscriptionKey, TargetMail};
+use crate::mail::{Binding, ClientKey, CommandStep, Definer, Origin, Principal, REGISTRY, SubscriptionKey, TargetMail};
 use crate::storage::Due;
 use crate::topology::{Waiter, check_new_name, check_publishable};
 use packhorse_access::Right;
+use packhorse_artemis::Filter;
 use packhorse_model::{Address, Pattern, QueueId, QueueName};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
@@ -160,7 +161,10 @@ impl Executor<'_> {
         self.need_on(user, Right::Receive, topic.as_str())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
         let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
-            Some((queue, current)) if current.takes_same_messages(&wanted) => (queue, false),
+            Some((queue, current)) if current.takes_same_messages(&wanted) => {
+                self.queues.subscriptions(self.cx, self.topology).update_origin(queue, &wanted.origin);
+                (queue, false)
+            }
             Some(_) => {
                 let detail = format!("{key} exists with another topic or filter; delete it first");
                 return Err(conflict("subscription-exists", detail));
@@ -217,6 +221,8 @@ impl Executor<'_> {
             shared: binding.shared,
             selector: binding.selector_text().map(String::from),
             no_local: binding.no_local.is_some(),
+            is_client_defined: !self.topology.is_configured(self.cx, id, &Principal::System),
+            core_filter: binding.origin.core_filter.clone(),
         };
         SubscriptionReport {
             queue: name.to_string(),
@@ -263,7 +269,23 @@ fn durable_binding(topic: Pattern, definition: &SubscriptionDefinition) -> Resul
     let (shared, no_local) =
         (shared || client_id.is_none(), client_id.as_deref().filter(|_| no_local).map(ClientKey::of));
     let key = SubscriptionKey { client_id, name: name.unwrap_or_default(), durable: true };
-    Ok((key.clone(), Binding { key: Some(key), shared, topic, selector, no_local }))
+    let definer = if definition.is_client_defined { Definer::Client } else { Definer::Operator };
+    let origin = Origin { definer, core_filter: definition.core_filter.clone() };
+    let binding = Binding { key: Some(key.clone()), shared, topic, selector, no_local, origin };
+    check_core_filter(&binding)?;
+    Ok((key, binding))
+}
+
+fn check_core_filter(binding: &Binding) -> Result<(), Refusal> {
+    let Some(text) = &binding.origin.core_filter else { return Ok(()) };
+    let filter = Filter::parse(text);
+    let is_equivalent = filter.selector.trim() == binding.written_selector()
+        && filter.no_local.as_deref().map(ClientKey::of) == binding.no_local;
+    if is_equivalent && text.len() <= Filter::MAX_BYTES {
+        return Ok(());
+    }
+    let detail = format!("core_filter must say the same as selector and no_local, got \"{text:.200}\"; leave it out");
+    Err(invalid("invalid-selector", detail))
 }
 
 fn page<T>(mut items: impl Iterator<Item = T>, limit: usize, wrap: fn(Vec<T>, bool) -> TopicReply) -> Step {

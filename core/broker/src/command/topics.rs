@@ -104,6 +104,10 @@ pub struct SubscriptionDefinition {
     pub selector: Option<String>,
     /// Whether its own client's messages are left out.
     pub no_local: bool,
+    /// Whether it belongs to a client, which can then replace or remove it with only the right to receive.
+    pub is_client_defined: bool,
+    /// The selector and `no_local` as a Core client has spelled them, if there are several spellings.
+    pub core_filter: Option<String>,
 }
 
 /// A subscription and its backlog.

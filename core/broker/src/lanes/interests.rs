@@ -316,7 +316,14 @@ impl Interests {
         });
         if !terms.on_demand {
             // A static bridge carries all its topics, but that is no reason for brokers further away to send theirs.
-            let all = Binding { key: None, shared: false, topic: Pattern::any(), selector: None, no_local: None };
+            let all = Binding {
+                key: None,
+                shared: false,
+                topic: Pattern::any(),
+                selector: None,
+                no_local: None,
+                origin: Default::default(),
+            };
             wanted.push(extend(Interest { max_hops: 0, ..local_interest(cx, &all) }));
         }
         condense(wanted)

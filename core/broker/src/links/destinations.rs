@@ -24,7 +24,7 @@ pub(crate) enum Operation<'a> {
     /// Removes a durable subscription, unless it has a consumer.
     RemoveSubscription(SubscriptionKey),
     /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
-    /// The answer is `Answer::Unsubscribed`.
+    /// The answer is `Answer::Unsubscribed` or `Answer::Rejected`.
     EndSubscription(QueueId),
     /// As `RemoveSubscription`, but without an answer if this shard knows no such subscription.
     RemoveKnownSubscription(SubscriptionKey),
@@ -58,7 +58,7 @@ impl Broker<'_> {
             Operation::Create(address) => self.create_destination(receipt, user, address)?,
             Operation::Delete(address) => self.delete_destination(receipt, user, address)?,
             Operation::EndSubscription(queue) if queue.kind() == QueueKind::Subscription && !queue.is_transient() => {
-                self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(receipt.link)).into())
+                self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, user.clone(), receipt).into())
             }
             Operation::EndSubscription(_) => return Ok(0),
             Operation::CheckTarget(address) => return self.addresses().find_addressee(user, address, false).map(|_| 0),
@@ -99,6 +99,11 @@ impl Broker<'_> {
 
     fn create_destination(&mut self, receipt: Receipt, user: &Principal, address: &str) -> Result<(), Error> {
         let address = self.addresses().parse_address(self.addresses().split_address(address, false).0, false)?;
+        if self.cx.hides(user, address.name().as_str()) {
+            // Success would show that the destination exists.
+            self.addresses().authorize(user, Right::Create, address.name())?;
+        }
+
         let route = self.topology.resolve(&address)?;
         if let Some(route) = route.filter(|route| self.cx.must_propagate(route.queue)) {
             self.cx.when_propagated(route.queue, None, Due::Settled(receipt));

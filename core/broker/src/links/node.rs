@@ -4,7 +4,7 @@ use super::Broker;
 use crate::error::Error;
 use crate::mail::{Binding, LinkRef, Principal, SubscriptionKey};
 use packhorse_access::Right;
-use packhorse_model::{QueueName, Temporary};
+use packhorse_model::{QueueId, QueueName, Temporary};
 use std::sync::Arc;
 
 pub(crate) enum NodeQuery<'a> {
@@ -15,7 +15,7 @@ pub(crate) enum NodeQuery<'a> {
     /// The link must be closed as `Opening` if that open fails, even at once.
     Temporary { link: LinkRef, is_topic: bool },
     /// The topic of an existing durable subscription.
-    Subscription(SubscriptionKey),
+    Subscription { key: SubscriptionKey, user: &'a Principal },
 }
 
 #[derive(Default)]
@@ -41,11 +41,17 @@ pub(crate) struct Existing<'a> {
     /// The creator's name for it, if it is a temporary destination of the asking user on any node.
     pub(crate) own_alias: Option<&'a str>,
     /// An error if the user may not receive from its topic.
-    pub(crate) subscription: Option<Result<Arc<Binding>, Error>>,
+    pub(crate) subscription: Option<Result<FoundSubscription, Error>>,
+}
+
+pub(crate) struct FoundSubscription {
+    pub(crate) binding: Arc<Binding>,
+    /// An operator has defined it.
+    pub(crate) is_configured: bool,
 }
 
 impl Broker<'_> {
-    /// Looks up a name, and a durable subscription.
+    /// Looks up a name, and a durable subscription. What is in a virtual host that is closed to the user does not exist.
     pub(crate) fn find_existing(
         &self,
         user: &Principal,
@@ -67,16 +73,29 @@ impl Broker<'_> {
                 ..Existing::default()
             };
         }
-        let binding =
-            subscription.and_then(|key| self.topology.subscriptions().by_key(key)).map(|(_, binding)| binding);
+
+        let subscription = subscription.and_then(|key| self.visible_subscription(user, key)).map(|(id, binding)| {
+            addresses.authorize(user, Right::Receive, binding.topic.as_name())?;
+            let is_configured = self.topology.is_configured(self.cx, id, user);
+            Ok(FoundSubscription { binding: binding.clone(), is_configured })
+        });
+        if self.cx.hides(user, name) {
+            // The client goes on to create the destination, and so learns which right it lacks.
+            return Existing { auto_creates: true, subscription, ..Existing::default() };
+        }
+
         Existing {
             is_queue: directory.by_name(name).is_some(),
             is_topic: directory.topic(name).is_some(),
             auto_creates: self.topology.address_policy(&self.cx.config, name).auto_create,
-            subscription: binding
-                .map(|it| addresses.authorize(user, Right::Receive, it.topic.as_name()).map(|()| it.clone())),
+            subscription,
             ..Existing::default()
         }
+    }
+
+    fn visible_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Option<(QueueId, &Arc<Binding>)> {
+        let found = self.topology.subscriptions().by_key(key);
+        found.filter(|(_, binding)| !self.cx.hides(user, binding.topic.as_str()))
     }
 
     pub(crate) fn find_node(&mut self, query: NodeQuery<'_>) -> FoundNode {
@@ -90,8 +109,8 @@ impl Broker<'_> {
                 let address = Some(self.name_temporary(link, is_topic).to_string());
                 FoundNode { address, bare_is_topic: is_topic, is_topic, ..FoundNode::default() }
             }
-            NodeQuery::Subscription(key) => {
-                let binding = self.topology.subscriptions().by_key(&key).map(|(_, binding)| binding.clone());
+            NodeQuery::Subscription { key, user } => {
+                let binding = self.visible_subscription(user, &key).map(|(_, binding)| binding.clone());
                 let address = binding.as_ref().map(|binding| match binding.topic.as_str() {
                     topic if !topic.contains('/') && self.addresses().means_topic(topic, true) => topic.into(),
                     topic => format!("topic://{topic}"),

@@ -1,7 +1,7 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
 
 use super::{Addresses, ConsumerSpec};
-use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, SubscriptionKey, TopicsMail};
+use crate::mail::{Binding, ClientKey, Definer, Join, LinkRef, Origin, Principal, SubscriptionKey, TopicsMail};
 use packhorse_model::{Address, Pattern, QueueName};
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
@@ -12,6 +12,10 @@ pub(crate) struct TopicSpec {
     pub(crate) no_local: Option<ClientKey>,
     /// See [`Join::is_lookup`].
     pub(crate) is_lookup: bool,
+    /// See [`Join::keeps_existing`].
+    pub(crate) keeps_existing: bool,
+    /// See [`Origin::core_filter`].
+    pub(crate) core_filter: Option<String>,
     pub(crate) is_retroactive: bool,
     /// See [`Join::preceding`].
     pub(crate) preceding: Vec<Pattern>,
@@ -20,19 +24,26 @@ pub(crate) struct TopicSpec {
 impl ConsumerSpec {
     /// The selector becomes the subscription's, so that messages which do not match are never stored for it.
     pub(super) fn join(&self, from: LinkRef, user: &Principal, topic: &QueueName) -> TopicsMail {
-        let TopicSpec { ref key, shared, no_local, is_lookup, is_retroactive, ref preceding } = *self.topic;
+        let spec = &*self.topic;
         let mut options = self.options.clone();
-        let (topic, selector) = (Pattern::of_topic(topic), options.selector.take());
-        let binding = Binding { key: key.clone(), shared, topic, selector, no_local };
-        let (user, subscription, preceding) = (user.clone(), self.subscription, preceding.clone());
+        let binding = Binding {
+            key: spec.key.clone(),
+            shared: spec.shared,
+            topic: Pattern::of_topic(topic),
+            selector: options.selector.take().filter(|selector| !selector.text().trim().is_empty()),
+            no_local: spec.no_local,
+            origin: Origin { definer: Definer::Client, core_filter: spec.core_filter.clone() },
+        };
+
         TopicsMail::Join(Box::new(Join {
             from,
-            user,
+            user: user.clone(),
             binding,
-            is_lookup,
-            is_retroactive,
-            preceding,
-            subscription,
+            is_lookup: spec.is_lookup,
+            keeps_existing: spec.keeps_existing,
+            is_retroactive: spec.is_retroactive,
+            preceding: spec.preceding.clone(),
+            subscription: self.subscription,
             options,
         }))
     }

@@ -2,7 +2,7 @@
 
 use super::{Body, LinkRef, Principal, QueueDefinition, QueuesMail, Receipt, Report, Subscription};
 use packhorse_lane::wire::{Malformed, Wire};
-use packhorse_lane::wire_struct;
+use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{DuplicateId, Pattern, QueueId, QueueName};
 use packhorse_queue::{ConsumerOptions, DiscardReason};
 use packhorse_selector::Selector;
@@ -76,9 +76,71 @@ pub(crate) struct Binding {
     pub(crate) selector: Option<Arc<Selector>>,
     /// The client whose messages are left out.
     pub(crate) no_local: Option<ClientKey>,
+    pub(crate) origin: Origin,
+}
+
+wire_enum! {
+    /// Who has defined a subscription. A later variant overrides an earlier one.
+    #[derive(Copy, Default, PartialOrd, Ord)]
+    pub(crate) enum Definer {
+        /// It was stored by a release that did not record this.
+        #[default]
+        0 => Unknown,
+        1 => Client,
+        2 => Operator,
+    }
+}
+
+wire_struct! {
+    /// How a subscription came about. This does not affect which messages it takes, and so is no part of the encoding
+    /// of a [`Binding`], by which nodes identify the subscription.
+    #[derive(Default)]
+    pub(crate) struct Origin {
+        pub(crate) definer: Definer,
+        /// The filter as a Core client wrote it, if the selector leaves its spelling open.
+        pub(crate) core_filter: Option<String>,
+    }
+}
+
+impl Origin {
+    /// Combines two accounts of the same subscription.
+    pub(crate) fn merge(&self, newer: &Origin) -> Origin {
+        Origin {
+            definer: self.definer.max(newer.definer),
+            core_filter: newer.core_filter.clone().or_else(|| self.core_filter.clone()),
+        }
+    }
+
+    /// Appends the origin as the last field of a value, which older releases ignore.
+    pub(crate) fn put_trailing(&self, out: &mut Vec<u8>) {
+        if *self != Origin::default() {
+            self.put(out);
+        }
+    }
+
+    pub(crate) fn get_trailing(input: &mut &[u8]) -> Result<Origin, Malformed> {
+        if input.is_empty() { Ok(Origin::default()) } else { Origin::get(input) }
+    }
 }
 
 impl Binding {
+    /// Returns the stored form, which includes the origin.
+    pub(crate) fn to_stored(&self) -> Vec<u8> {
+        let mut out = self.encode();
+        self.origin.put_trailing(&mut out);
+        out
+    }
+
+    pub(crate) fn from_stored(mut input: &[u8]) -> Result<Binding, Malformed> {
+        let binding = Binding::get(&mut input)?;
+        Ok(Binding { origin: Origin::get_trailing(&mut input)?, ..binding })
+    }
+
+    /// Returns the selector without what a protocol has added and without surrounding blanks. It is empty for none.
+    pub(crate) fn written_selector(&self) -> &str {
+        self.selector.as_deref().map_or("", Selector::written_text).trim()
+    }
+
     pub(crate) fn is_durable(&self) -> bool {
         self.key.as_ref().is_some_and(|key| key.durable)
     }
@@ -114,6 +176,7 @@ impl Wire<'_> for Binding {
             topic: Pattern::of_topic(&QueueName::get(input)?),
             selector: Option::<&str>::get(input)?.map(parse).transpose()?,
             no_local: Option::<u64>::get(input)?.map(ClientKey),
+            origin: Origin::default(),
         })
     }
 }
@@ -126,6 +189,8 @@ pub(crate) struct Join {
     pub(crate) binding: Binding,
     /// The link has looked the subscription up, usually to remove it. It must exist and have no other consumer.
     pub(crate) is_lookup: bool,
+    /// An existing subscription keeps its filters, even if a client has defined it.
+    pub(crate) keeps_existing: bool,
     /// A new subscription begins with the messages that its topics have retained.
     pub(crate) is_retroactive: bool,
     /// The earlier members of a composite destination. The subscription leaves their topics to them.
@@ -138,8 +203,9 @@ pub(crate) struct Join {
 pub(crate) enum TopicsMail {
     /// Answered by `Subscribed` or `Ended`.
     Join(Box<Join>),
-    /// Ends a subscription unless it has consumers. A link is answered by `Unsubscribed` when that is durable.
-    EndUnused(QueueId, Option<LinkRef>),
+    /// Ends a durable subscription whose link a client has closed, unless it has other consumers. Answered by
+    /// `Unsubscribed` when that is durable, or by `Rejected` if the user may not remove it.
+    EndUnused(QueueId, Principal, Receipt),
     /// Ends a subscription, whether or not it has consumers.
     End(QueueId, DiscardReason),
     /// Ends a durable subscription for a client, and fails if it has a consumer.
@@ -174,5 +240,6 @@ mod tests {
         assert_eq!(binding.key, Some(SubscriptionKey { client_id: Some("c".into()), name: "s".into(), durable: true }));
         assert_eq!((binding.topic.as_str(), binding.selector_text()), ("t*", Some("a=1")));
         assert_eq!((binding.shared, binding.no_local, binding.encode()), (false, Some(ClientKey(7)), stored.to_vec()));
+        assert_eq!(Binding::from_stored(stored).unwrap().origin, Origin::default());
     }
 }

@@ -240,7 +240,8 @@ impl TopicsMut<'_> {
 
     fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
         if let Some(topic) = virtual_topic_of(&name) {
-            let binding = Binding { key: None, shared: true, topic, selector: None, no_local: None };
+            let binding =
+                Binding { key: None, shared: true, topic, selector: None, no_local: None, origin: Default::default() };
             self.bind(cx, id, name, Arc::new(binding), true);
         }
     }

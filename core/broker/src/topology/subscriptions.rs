@@ -6,7 +6,8 @@ use crate::catalog::Change;
 use crate::context::Context;
 use crate::error::Error;
 use crate::io::Level;
-use crate::mail::{Binding, Body, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
+use crate::mail::{Binding, Body, Definer, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
+use packhorse_access::Role;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap};
 use packhorse_store::{Meta, MetaKind, Op};
@@ -54,18 +55,42 @@ impl Topology {
         &self.subscriptions
     }
 
+    /// Returns whether an operator has defined a subscription, so that `user` cannot change it by subscribing, and needs
+    /// the right to delete in order to remove it.
+    ///
+    /// Without a record of who defined it, that holds if an administrator other than `user` has created it.
+    pub(crate) fn is_configured(&self, cx: &Context, id: QueueId, user: &Principal) -> bool {
+        match self.subscriptions.by_id(id).map(|binding| binding.origin.definer) {
+            Some(Definer::Operator) => true,
+            Some(Definer::Unknown) if !id.is_transient() => {
+                let creator = self.creators.of(id).filter(|creator| Some(*creator) != user.user());
+                let account = creator.and_then(|creator| cx.access.user(creator));
+                account.is_some_and(|account| account.role == Role::Admin)
+            }
+            _ => false,
+        }
+    }
+
     /// Sets or removes a definition. The registry also stores the change and passes it on.
-    pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, binding: Option<Arc<Binding>>) {
+    pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, mut binding: Option<Arc<Binding>>) {
+        // A node that has not heard of the origin, or whose release does not know origins, must not erase it.
+        if let Some(new) = &mut binding
+            && let Some(current) = self.subscriptions.by_id(id)
+            && new.origin != current.origin
+        {
+            Arc::make_mut(new).origin = current.origin.merge(&new.origin);
+        }
+
         let old = self.subscriptions.set(id, binding.clone());
         if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
             old.iter().filter(|_| binding.is_none()).for_each(|old| record_unsubscription(cx, old, Change::Explicit));
-            cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_ref().map(|binding| binding.encode()));
+            cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_deref().map(Binding::to_stored));
             cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
         }
     }
 
     pub(crate) fn recover_subscription(&mut self, cx: &mut Context, meta: &Meta) {
-        let binding = Binding::decode(meta.value.as_deref().unwrap_or_default());
+        let binding = Binding::from_stored(meta.value.as_deref().unwrap_or_default());
         // Continuing without the definition would delete the subscription's messages.
         let (id, binding) = QueueId::decode(&meta.key).ok().zip(binding.ok()).expect("a stored subscription is valid");
         self.subscriptions.set(id, Some(binding.into()));

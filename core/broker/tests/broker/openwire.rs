@@ -15,4 +15,5 @@ mod privacy;
 mod producing;
 mod refusals;
 mod stops;
+mod subscriptions;
 mod transactions;

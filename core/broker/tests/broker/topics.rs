@@ -1,5 +1,6 @@
 //! Topics on one broker, with links named as Qpid JMS names them.
 
+pub(crate) mod configured;
 mod durability;
 mod limits;
 mod operators;

@@ -114,6 +114,8 @@ pub(super) fn table(definition: Definition) -> Option<String> {
                 ("shared", json!(subscription.shared)),
                 ("selector", json!(subscription.selector)),
                 ("no_local", json!(subscription.no_local.then_some(true))),
+                ("configured", json!(subscription.is_client_defined.then_some(false))),
+                ("core_filter", json!(subscription.core_filter)),
             ];
             let fields = own.into_iter().map(|(key, value)| (key.into(), value)).chain(state.fields());
             ("subscription", subscription.name.unwrap_or_default(), fields.collect())

@@ -22,6 +22,10 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
         Definition::Queue(_, state) | Definition::Subscription(_, state) => {
             let mut fields = state.fields();
             fields.insert("paused".into(), state.paused.into());
+            if let Definition::Subscription(subscription, _) = definition {
+                fields.insert("configured".into(), (!subscription.is_client_defined).into());
+                fields.insert("core_filter".into(), subscription.core_filter.clone().into());
+            }
             fields
         }
         Definition::Topic(_) | Definition::Exchange(_) | Definition::Binding(_) | Definition::User(..) => Map::new(),
@@ -70,6 +74,12 @@ pub(super) fn plan(
                 new.declaration.clone_from(&old.declaration);
             }
             new.drop_implied(name);
+        }
+        if let (Some(Definition::Subscription(old, _)), Definition::Subscription(new, _)) = (existing, &mut definition)
+        {
+            // An operator's subscription never passes to a client, and a document need not repeat a client's spelling.
+            new.is_client_defined &= old.is_client_defined;
+            new.core_filter = new.core_filter.take().or_else(|| old.core_filter.clone());
         }
         let is_kept = matches!(&definition, Definition::User(name, _) if access.user(name).is_some());
         summary.warnings.extend(is_kept.then(|| format!("line {line}: {identity} exists, and stays as it is")));
@@ -127,7 +137,10 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
 
 fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> {
     match (existing, wanted) {
-        (Definition::Subscription(old, _), Definition::Subscription(new, _)) if old != new => {
+        (Definition::Subscription(old, _), Definition::Subscription(new, _))
+            if (&old.topic, &old.selector, old.no_local, old.shared)
+                != (&new.topic, &new.selector, new.no_local, new.shared) =>
+        {
             Some("exists with another topic, selector or mode; delete it first")
         }
         (Definition::Queue(_, old), Definition::Queue(_, new)) if old.declaration != new.declaration => {

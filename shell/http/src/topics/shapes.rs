@@ -12,8 +12,22 @@ pub(super) fn topic(report: TopicReport) -> Topic {
 
 pub(super) fn subscription(report: SubscriptionReport) -> Subscription {
     let SubscriptionReport { queue, definition, durable, consumers, messages, bytes, .. } = report;
+    let configured = !definition.is_client_defined;
     let SubscriptionDefinition { topic, name, client_id, shared, selector, no_local, .. } = definition;
-    Subscription { queue, topic, name, client_id, durable, shared, selector, no_local, consumers, messages, bytes }
+    Subscription {
+        queue,
+        topic,
+        name,
+        client_id,
+        durable,
+        shared,
+        selector,
+        no_local,
+        configured,
+        consumers,
+        messages,
+        bytes,
+    }
 }
 
 impl Arguments for SubscriptionArguments {
@@ -24,6 +38,8 @@ impl Arguments for SubscriptionArguments {
         ("shared", "true or false"),
         ("selector", "a string"),
         ("no_local", "true or false"),
+        ("configured", "true or false"),
+        ("core_filter", "a string"),
     ];
 }
 
@@ -38,5 +54,7 @@ pub(crate) fn subscription_definition(arguments: SubscriptionArguments) -> Resul
     definition.shared = arguments.shared == Some(true);
     definition.selector = arguments.selector;
     definition.no_local = arguments.no_local == Some(true);
+    definition.is_client_defined = arguments.configured == Some(false);
+    definition.core_filter = arguments.core_filter;
     Ok(definition)
 }

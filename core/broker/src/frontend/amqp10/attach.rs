@@ -69,7 +69,8 @@ impl Request<'_> {
 
     fn open_as_consumer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
         let (attach, container) = (self.attach, &self.peer.client_id);
-        let lookup = attach.source.is_none().then(|| Lookup::find(broker, attach, container)).transpose()?;
+        let lookup =
+            attach.source.is_none().then(|| Lookup::find(broker, attach, container, &self.peer.user)).transpose()?;
         let source = attach.source.or(lookup.as_ref().map(Lookup::source)).unwrap_or_default();
         let node = terminus::source(&source)?;
         let found = self.find(broker, &node)?;

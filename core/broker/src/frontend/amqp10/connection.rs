@@ -222,6 +222,7 @@ impl Connection {
     fn on_answer(&mut self, broker: &mut Broker<'_>, token: u64, answer: Answer) {
         match answer {
             Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
+            Answer::Rejected { tag: LINK_BARRIER, error } => self.on_unsubscribe_refused(broker, token, error),
             Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
             Answer::Producer(signal) => self.on_signal(broker, token, signal),
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {

@@ -13,7 +13,7 @@ use crate::mail::{CloseReason, Receipt};
 use crate::session::{self, TxnEvent, clip};
 use packhorse_amqp10::codec;
 use packhorse_amqp10::engine::{Fault, SessionId, Told};
-use packhorse_model::SortedSet;
+use packhorse_model::{SortedMap, SortedSet};
 use packhorse_txn::Cause;
 
 /// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery id is this large.
@@ -36,6 +36,8 @@ pub(super) struct Teardown {
     revoked: SortedSet<(SessionId, u64)>,
     /// A consumer link has closed, whose settlements may not be durable yet.
     has_consumed: bool,
+    /// Links whose close has not removed their subscription, with the error for the reply.
+    refusals: SortedMap<u64, Refused>,
     /// Answers that the reply to the peer's `close` still waits for.
     barriers: u32,
 }
@@ -125,6 +127,15 @@ impl Connection {
         if let Some(link) = self.links.get(token) {
             link.wire.owed += broker.operate(receipt, &self.session.peer.user, operation).unwrap_or(0);
         }
+    }
+
+    pub(super) fn on_unsubscribe_refused(&mut self, broker: &mut Broker<'_>, token: u64, error: Error) {
+        broker.log(Level::Warn, self.id, error.text.clone());
+        let is_reply = |close: &DeferredClose| matches!(close, DeferredClose::Detach { token: of, .. } if *of == token);
+        if self.teardown.deferred.iter().any(is_reply) {
+            self.teardown.refusals.insert(token, error.into());
+        }
+        self.links.answered(token, 1);
     }
 
     /// Logs the error that the peer gave for `action`, if any.
@@ -305,7 +316,8 @@ impl Connection {
                 if link.has_pending_work() {
                     return false;
                 }
-                let _ = self.engine.detach(link.wire.id, closed, None);
+                let refusal = self.teardown.refusals.remove(&token);
+                let _ = self.engine.detach(link.wire.id, closed, refusal.as_ref().map(Refused::error).as_ref());
                 if !closed {
                     // The deliveries have returned to their queue, so a late disposition has nothing to settle.
                     self.engine.forget_deliveries(link.wire.session, link.wire.id);

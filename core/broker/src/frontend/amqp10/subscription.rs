@@ -4,7 +4,7 @@
 use super::errors::Refused;
 use super::filter;
 use crate::links::{Broker, NodeQuery, TopicSpec};
-use crate::mail::{Binding, ClientKey, SubscriptionKey};
+use crate::mail::{Binding, ClientKey, Principal, SubscriptionKey};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Attach, Map, Source, Symbols, TerminusDurability, TerminusExpiryPolicy};
 use std::sync::Arc;
@@ -44,13 +44,18 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    pub(super) fn find(broker: &mut Broker<'_>, attach: &Attach<'_>, container: &str) -> Result<Lookup, Refused> {
+    pub(super) fn find(
+        broker: &mut Broker<'_>,
+        attach: &Attach<'_>,
+        container: &str,
+        user: &Principal,
+    ) -> Result<Lookup, Refused> {
         let (name, suffix) = attach.name.split_once('|').unwrap_or((attach.name, ""));
         let global = attach.desired_capabilities.contains("global") || suffix.starts_with("global");
         let mut find = |name: &str| {
             let client_id = (!global).then(|| container.into());
             let key = SubscriptionKey { client_id, name: name.into(), durable: true };
-            let found = broker.find_node(NodeQuery::Subscription(key));
+            let found = broker.find_node(NodeQuery::Subscription { key, user });
             found.binding.zip(found.address).ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
         };
         let (binding, address) = find(attach.name).or_else(|_| find(name))?;
@@ -59,7 +64,7 @@ impl Lookup {
 
     pub(super) fn spec(&self) -> TopicSpec {
         let Binding { ref key, shared, no_local, .. } = *self.binding;
-        TopicSpec { is_retroactive: false, key: key.clone(), shared, no_local, is_lookup: true, preceding: Vec::new() }
+        TopicSpec { key: key.clone(), shared, no_local, is_lookup: true, ..TopicSpec::default() }
     }
 
     /// Returns the source that the subscription was created with.

@@ -7,12 +7,14 @@ use super::sender::{Sender, Sending};
 use super::shared::{Shared, Wait, exception, refusal};
 use super::subscriber::Subscriber;
 use super::transactions::{Transactor, Work};
-use super::{QUEUE_EXISTS, Stop, refuse};
+use super::{INVALID_FILTER, QUEUE_EXISTS, Stop, refuse};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Operation, Published, Resumed};
 use crate::mail::{Answer, CloseReason, LinkRef};
 use crate::session::{Link, clip};
-use packhorse_artemis::{ANYCAST, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED, VERSION};
+use packhorse_artemis::{
+    ANYCAST, Filter, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED, VERSION,
+};
 use packhorse_model::DuplicateId;
 use packhorse_txn::state::Verb;
 
@@ -48,7 +50,15 @@ fn declaration(
             format!("a client cannot set the queue attribute {name}; define the queue at the broker"),
         );
     }
+
+    let text = queue.filter.map(|text| text.to_string());
+    if let Some(length) = text.as_ref().map(String::len).filter(|length| *length > Filter::MAX_BYTES) {
+        let text = format!("a filter must have at most {} bytes, got {length}", Filter::MAX_BYTES);
+        return Err(Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text)));
+    }
+
     Ok(Declaration {
+        spelling: text.filter(|text| Filter::is_ambiguous(text)),
         address: queue.address.to_string(),
         name: queue.name.to_string(),
         filter: filter_of(queue.filter),

@@ -204,6 +204,7 @@ impl Connection {
             _ if let Some(failure) = failure => Err(failure),
             Packet::Metadata { key, value, .. } | Packet::UniqueMetadata { key, value, .. } => {
                 shared.is_jms |= key == "jms-session";
+                shared.is_resource_adapter |= key == "resource-adapter" && value == "inbound";
                 login
                     .on_metadata(broker, shared, (key, value), matches!(packet, Packet::UniqueMetadata { .. }))
                     .map(|()| Reply::DONE)

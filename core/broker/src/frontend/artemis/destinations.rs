@@ -4,7 +4,7 @@
 
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait};
-use super::{INVALID_FILTER, QUEUE_EXISTS, Stop, refuse};
+use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use crate::content::artemis::{parse_uuid, temporary_name};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, ConsumerSpec, Existing, LinkSpec, Operation, TopicSpec};
@@ -30,7 +30,11 @@ pub(super) struct Source {
     pub(super) address: String,
     pub(super) subscription: Option<SubscriptionKey>,
     filter: Filter,
+    /// The filter's text, if [`Filter::is_ambiguous`].
+    spelling: Option<String>,
     is_temporary: bool,
+    /// An operator has defined the subscription.
+    is_configured: bool,
 }
 
 /// A request for a queue.
@@ -38,11 +42,13 @@ pub(super) struct Declaration {
     pub(super) address: String,
     pub(super) name: String,
     pub(super) filter: Filter,
+    /// The filter's text, if [`Filter::is_ambiguous`].
+    pub(super) spelling: Option<String>,
     pub(super) is_anycast: bool,
     pub(super) is_durable: bool,
     pub(super) is_temporary: bool,
     pub(super) is_auto_created: bool,
-    /// It may replace an unused subscription, as JMS requires.
+    /// It joins a subscription that exists.
     pub(super) is_shared: bool,
     /// The client repeats it after a reconnect.
     pub(super) is_restored: bool,
@@ -56,7 +62,8 @@ struct OwnTemporary {
 
 struct Transient {
     source: Source,
-    /// A consumer without credit, which keeps the subscription until the client's own consumer opens.
+    /// A consumer without credit, which keeps the subscription until the client's own consumer opens. The Core API can
+    /// use a temporary queue for several consumers in turn, so there the anchor stays.
     anchor: Option<Link>,
 }
 
@@ -104,6 +111,42 @@ fn check_address(address: &str) -> Result<(), Stop> {
 }
 
 impl Source {
+    fn is_durable_subscription(&self) -> bool {
+        self.subscription.as_ref().is_some_and(|key| key.durable)
+    }
+
+    /// Returns the text of the filter. Clients delete a durable subscription if this differs from their own text.
+    fn filter_text(&self, shared: &Shared) -> Option<String> {
+        if self.spelling.is_some() {
+            self.spelling.clone()
+        } else if self.filter == Filter::default() {
+            None
+        } else if shared.is_resource_adapter {
+            Some(self.filter.untranslated())
+        } else {
+            Some(self.filter.to_string())
+        }
+    }
+
+    /// Returns whether a resource adapter has met an operator's subscription. Unlike the JMS client, the adapter tries to
+    /// delete and create one whose filter differs. Both requests then succeed without an effect.
+    fn is_kept_from_adapter(&self, shared: &Shared) -> bool {
+        self.is_configured && shared.is_resource_adapter
+    }
+
+    /// Checks a request to join this durable subscription. As in Artemis, it never replaces the subscription.
+    fn check_join(&self, new: &Declaration) -> Result<(), Stop> {
+        let difference = if self.address != new.address {
+            format!("the topic \"{}\"", self.address)
+        } else if !self.is_configured && !self.filter.is_equivalent(&new.filter) {
+            "another filter".into()
+        } else {
+            return Ok(());
+        };
+        let text = format!("the subscription \"{}\" exists with {difference}; unsubscribe first", clip(&self.name));
+        Err(Stop::Failed(SUBSCRIPTION_DIFFERS, Error::new(ErrorKind::Locked, text)))
+    }
+
     /// Returns what to ask for a consumer that has its own `filter`.
     pub(super) fn consumer_spec(&self, filter: &Filter, browses: bool, priority: i32) -> Result<LinkSpec, Stop> {
         let filter = match &self.subscription {
@@ -134,6 +177,9 @@ impl Source {
                 key: self.subscription.clone(),
                 shared: true,
                 no_local,
+                // To change a durable subscription, a client deletes it first.
+                keeps_existing: self.is_durable_subscription(),
+                core_filter: self.spelling.clone(),
                 ..TopicSpec::default()
             }),
             default_outcome: Outcome::Acknowledge,
@@ -219,15 +265,28 @@ impl Destinations {
             address: name.into(),
             subscription: None,
             filter: Filter::default(),
+            spelling: None,
             is_temporary,
+            is_configured: false,
         };
         let found = match self.transients.get(name) {
             Some(transient) => Some(transient.source.clone()),
             None if is_temporary || existing.is_queue => return Ok(Some(queue)),
-            None => existing.subscription.transpose()?.map(|binding| {
-                let selector = binding.selector_text().unwrap_or_default().into();
-                let filter = Filter { selector, no_local: binding.no_local.and(key.client_id.clone()) };
-                Source { address: binding.topic.to_string(), subscription: Some(key), filter, ..queue }
+            None => existing.subscription.transpose()?.map(|found| {
+                let binding = found.binding;
+                let selector = binding.selector.as_deref().map(Selector::written_text);
+                let filter = Filter {
+                    selector: selector.filter(|text| !text.trim().is_empty()).unwrap_or_default().into(),
+                    no_local: binding.no_local.and(key.client_id.clone()),
+                };
+                Source {
+                    address: binding.topic.to_string(),
+                    subscription: Some(key),
+                    filter,
+                    spelling: binding.origin.core_filter.clone(),
+                    is_configured: found.is_configured,
+                    ..queue
+                }
             }),
         };
         match (found, address) {
@@ -249,13 +308,16 @@ impl Destinations {
         let auto_create = look_up(broker, shared, name).auto_creates;
         let mut info =
             QueueInfo { auto_create, max_consumers: -1, messages: -1, configured: Some(false), ..QueueInfo::default() };
-        if let Some(Source { name, address, subscription, filter, is_temporary }) = source {
+        if let Some(source) = source {
+            info.filter = source.filter_text(shared).map(|text| Text::new(&text, a));
+            info.configured = Some(source.is_configured);
+
+            let Source { name, address, subscription, is_temporary, .. } = source;
             (info.exists, info.temporary) = (true, is_temporary);
             info.durable = subscription.as_ref().map_or(!is_temporary, |key| key.durable);
             info.routing = if subscription.is_some() { MULTICAST } else { ANYCAST };
             info.auto_created = info.durable && subscription.is_none() && auto_create;
             info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
-            info.filter = (filter != Filter::default()).then(|| Text::new(&filter.to_string(), a));
             (info.address, info.name) = (Some(Text::new(&address, b)), Some(Text::new(&name, c)));
         }
         Ok(replies.give(shared, &Packet::QueueInfo { info }))
@@ -324,11 +386,13 @@ impl Destinations {
                     ErrorKind::Locked,
                     format!("over Core, a queue and a subscription cannot both be named \"{name}\""),
                 );
-            } else if !new.is_shared {
+            } else if !new.is_shared && !existing.is_kept_from_adapter(shared) {
                 return Err(Stop::Failed(
                     QUEUE_EXISTS,
                     Error::new(ErrorKind::Locked, format!("the queue \"{name}\" exists")),
                 ));
+            } else if new.is_durable && existing.is_durable_subscription() {
+                existing.check_join(&new)?;
             }
         }
         let is_temporary_topic = new.is_temporary && is_own_address && new.filter.selector == NO_MESSAGES;
@@ -352,6 +416,10 @@ impl Destinations {
         {
             self.open_temporary(broker, shared, replies, &new.address, true)?;
         }
+
+        // Artemis keeps a queue that is neither durable nor temporary until it restarts, also without a connection.
+        let outlives_connection = !new.is_temporary && !new.is_shared && !new.is_restored;
+        new.is_durable |= outlives_connection && self.temporary(broker, shared, &new.address).is_none();
         self.subscribe(broker, shared, replies, new)
     }
 
@@ -407,7 +475,7 @@ impl Destinations {
         replies: &Replies,
         new: Declaration,
     ) -> Result<Reply, Stop> {
-        let Declaration { name, address, filter, is_durable, is_temporary, .. } = new;
+        let Declaration { name, address, filter, spelling, is_durable, is_temporary, .. } = new;
         let key = key_of(&name, is_durable);
         if is_durable && filter.no_local.is_some() && filter.no_local != key.client_id {
             return refuse(
@@ -415,7 +483,8 @@ impl Destinations {
                 "a durable subscription can leave out only the messages of its own client id",
             );
         }
-        let source = Source { subscription: Some(key), name, address, filter, is_temporary };
+        let source =
+            Source { subscription: Some(key), name, address, filter, spelling, is_temporary, is_configured: false };
         if shared.opened.is_none() {
             let limit = broker.env().config.max_links;
             if self.transients.len() >= limit as usize {
@@ -451,7 +520,9 @@ impl Destinations {
 
     pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, source: &Source) {
         *self.consumers.entry(source.name.clone()).or_default() += 1;
-        self.drop_anchor(broker, shared, &source.name);
+        if shared.is_jms || !source.is_temporary {
+            self.drop_anchor(broker, shared, &source.name);
+        }
     }
 
     /// A non-durable subscription ends with its last consumer.
@@ -474,7 +545,12 @@ impl Destinations {
         replies: &Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let Source { name, subscription, is_temporary, .. } = self.require(broker, shared, name)?;
+        let source = self.require(broker, shared, name)?;
+        if source.is_kept_from_adapter(shared) {
+            return Ok(Reply::DONE);
+        }
+
+        let Source { name, subscription, is_temporary, .. } = source;
         match subscription {
             _ if self.consumers.contains_key(&name) => {
                 refuse(ErrorKind::Locked, format!("the queue \"{name}\" has consumers"))

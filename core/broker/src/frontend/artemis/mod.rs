@@ -24,6 +24,7 @@ const QUEUE_EXISTS: i32 = 101;
 const INVALID_FILTER: i32 = 103;
 const INCOMPATIBLE_VERSION: i32 = 108;
 const DUPLICATE_METADATA: i32 = 114;
+const SUBSCRIPTION_DIFFERS: i32 = 118;
 
 /// Why a packet has not completed.
 enum Stop {

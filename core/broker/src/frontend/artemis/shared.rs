@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(super) has_reconnected: bool,
     /// The JMS client says so on its first session.
     pub(super) is_jms: bool,
+    /// So does the resource adapter on a session of a message-driven bean.
+    pub(super) is_resource_adapter: bool,
     /// The channels and ids of the consumers that wait for space in the output.
     pub(super) turns: VecDeque<(u32, i64)>,
     /// The number of the latest delivery. It starts at random, so that an acknowledgement from before a reconnect matches none.
@@ -72,6 +74,7 @@ impl Shared {
             failure: None,
             has_reconnected: false,
             is_jms: false,
+            is_resource_adapter: false,
             turns: VecDeque::new(),
             last_delivery: (seed >> 2).cast_signed(),
             excess_bytes: 0,

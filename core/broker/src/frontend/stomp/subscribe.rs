@@ -130,6 +130,8 @@ impl Connection {
             topic: Box::new(TopicSpec {
                 key,
                 no_local,
+                // Classic replaces a subscription that differs. Artemis, whose headers are the others, does not.
+                keeps_existing: self.frame.get("activemq.subscriptionName").is_none(),
                 is_retroactive: is_set(&self.frame, "activemq.retroactive"),
                 ..TopicSpec::default()
             }),

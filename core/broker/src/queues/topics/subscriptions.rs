@@ -6,7 +6,7 @@ use super::TopicView;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Binding, Body, Join, LinksMail, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TargetMail,
+    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TargetMail,
     TopicsMail,
 };
 use crate::queues::QueueSet;
@@ -35,7 +35,7 @@ impl TopicView<'_> {
     fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
         let (key, link) = match request {
             TopicsMail::Join(join) => (join.binding.key.as_ref()?, join.from),
-            TopicsMail::EndUnused(id, link) => (self.binding(*id)?.key.as_ref()?, (*link)?),
+            TopicsMail::EndUnused(id, _, receipt) => (self.binding(*id)?.key.as_ref()?, receipt.link),
             TopicsMail::Remove(key, _, receipt) => (&**key, receipt.link),
             _ => return None,
         };
@@ -87,24 +87,20 @@ impl Subscriptions<'_> {
             },
             TopicsMail::Left(id) => {
                 self.count_consumer(id, None);
-                if id.is_transient() {
-                    self.handle(TopicsMail::EndUnused(id, None));
+                if id.is_transient() && !self.is_in_use(id) {
+                    self.end_subscription(id, DiscardReason::SubscriberLeft);
                 }
             }
-            TopicsMail::EndUnused(id, link) => {
-                // A subscription that is not shared may still have its own client's lost connection on another node.
-                let is_shared = self.queues.topics().binding(id).is_some_and(|binding| binding.shared);
-                if !(self.queues.topics().consumers(id) > 0
-                    || is_shared && self.queues.topics().is_active_elsewhere(id))
-                {
-                    let reason =
-                        if id.is_transient() { DiscardReason::SubscriberLeft } else { DiscardReason::Unsubscribed };
-                    self.end_subscription(id, reason);
+            TopicsMail::EndUnused(id, user, receipt) => {
+                if !self.is_in_use(id) {
+                    if let Err(error) = self.check_removal(&user, id) {
+                        return self.cx.outbox.answer(receipt.link, receipt.refusal(error));
+                    }
+                    self.end_subscription(id, DiscardReason::Unsubscribed);
                 }
-                if let Some(to) = link {
-                    let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
-                    self.cx.when_defined(Due::mail(to.shard, Body::Links(answer)));
-                }
+
+                let answer = LinksMail::Answer { to: receipt.link, answer: Answer::Unsubscribed };
+                self.cx.when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
             }
             TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(&user, &key) {
                 Ok(id) => {
@@ -131,11 +127,38 @@ impl Subscriptions<'_> {
         }
     }
 
+    fn is_in_use(&self, id: QueueId) -> bool {
+        let topics = self.queues.topics();
+        // A subscription that is not shared may still have its own client's lost connection on another node.
+        let is_shared = topics.binding(id).is_some_and(|binding| binding.shared);
+        topics.consumers(id) > 0 || is_shared && topics.is_active_elsewhere(id)
+    }
+
+    /// Checks the right that a client needs to remove an operator's subscription.
+    fn check_removal(&self, user: &Principal, id: QueueId) -> Result<(), Error> {
+        if let Some(Binding { key: Some(key), topic, .. }) = self.queues.topics().binding(id)
+            && self.topology.is_configured(self.cx, id, user)
+            && let Err(error) = self.cx.access.authorize(user, Right::Delete, topic.as_str())
+        {
+            let error = Error::from(error);
+            return Err(Error::new(
+                error.kind,
+                format!("{key} stays, because an operator has defined it: {}", error.text),
+            ));
+        }
+        Ok(())
+    }
+
     fn removable_subscription(&self, user: &Principal, key: &SubscriptionKey) -> Result<QueueId, Error> {
         let topics = self.queues.topics();
         let missing = || self.cx.not_found(format!("there is no durable {key}"));
         let (id, binding) = topics.find_subscription(self.topology, key).ok_or_else(missing)?;
+        if self.cx.hides(user, binding.topic.as_str()) {
+            return Err(missing());
+        }
+
         self.cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
+        self.check_removal(user, id)?;
         if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
         }
@@ -189,14 +212,42 @@ impl Subscriptions<'_> {
         self.queues.topics_mut().restore_overlaps(self.topology);
     }
 
-    fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
-        // A change of protocol must not replace a subscription, which would discard its messages.
-        if let Binding { key: Some(key), selector: Some(wanted), .. } = &mut join.binding
-            && let Some(current) = self.topology.subscriptions().by_key(key).and_then(|(_, it)| it.selector.as_ref())
-            && current.written_text() == wanted.written_text()
-        {
-            *wanted = current.clone();
+    /// Gives a request the filters of the existing subscription, unless it is meant to replace that and discard its
+    /// messages.
+    fn adopt_filters(&mut self, join: &mut Join) -> Result<(), Error> {
+        let Join { user, binding: wanted, .. } = join;
+        let Some(key) = &wanted.key else { return Ok(()) };
+        let Some((id, current)) = self.queues.topics().find_subscription(self.topology, key) else { return Ok(()) };
+        if join.is_lookup {
+            // JMS clients ignore an error in the reply to the close that follows.
+            self.check_removal(user, id)?;
         }
+
+        // Protocols differ in how they store the same selector.
+        if current.written_selector() == wanted.written_selector() {
+            wanted.selector.clone_from(&current.selector);
+        }
+
+        let must_stay = join.keeps_existing || self.topology.is_configured(self.cx, id, user);
+        if !current.takes_same_messages(wanted) {
+            if !must_stay {
+                return Ok(());
+            }
+            if current.topic != wanted.topic {
+                self.cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
+                let text = format!("{key} belongs to the topic \"{}\"; remove it, or use another name", current.topic);
+                return Err(Error::new(ErrorKind::Locked, text));
+            }
+            self.cx.outbox.info(format!("{key} keeps its filters, although a consumer has asked for others"));
+        }
+
+        *wanted = Binding { shared: wanted.shared, ..Binding::clone(&current) };
+        Ok(())
+    }
+
+    fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
+        self.adopt_filters(join)?;
+
         let join @ Join { user, binding: wanted, is_lookup, .. } = &*join;
         let topic = self.topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
@@ -245,6 +296,14 @@ impl Subscriptions<'_> {
         let id = self.create(user.user(), true, binding, consumer_shard)?;
         self.topology.record_subscription(self.cx, id);
         Ok(id)
+    }
+
+    /// Records that an operator has asked for a subscription that exists.
+    pub(crate) fn update_origin(&mut self, id: QueueId, origin: &Origin) {
+        let Some(current) = self.topology.subscriptions().by_id(id) else { return };
+        let binding = Binding { origin: origin.clone(), ..Binding::clone(current) };
+        self.topology.define_subscription(self.cx, id, Some(binding.into()));
+        self.topology.record_subscription(self.cx, id);
     }
 
     /// Creates a missing subscription of the catalog. The node that defined it has checked the limits.

@@ -3,6 +3,8 @@
 //! Methods that take part in a request return its [`Response`], which is [`Response::Pending`] while the broker withholds
 //! it. [`Core::response`] fetches it later.
 
+pub(crate) mod adapter;
+
 pub(crate) use super::message::{CoreMessage, Property, message};
 
 use crate::world::World;
@@ -17,6 +19,7 @@ pub(crate) const INVALID_FILTER: i32 = 103;
 pub(crate) const ILLEGAL_STATE: i32 = 104;
 pub(crate) const DENIED: i32 = 105;
 pub(crate) const ROLLED_BACK: i32 = 111;
+pub(crate) const SUBSCRIPTION_DIFFERS: i32 = 118;
 pub(crate) const ADDRESS_FULL: i32 = 210;
 pub(crate) const UNSUPPORTED: i32 = 213;
 pub(crate) const GENERIC: i32 = 999;

@@ -1,5 +1,7 @@
 //! Which right each request needs, and what happens when one is revoked.
 
+mod privacy;
+
 use super::client::*;
 use crate::permissions::users;
 use crate::world::{World, each};

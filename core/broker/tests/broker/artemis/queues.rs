@@ -1,5 +1,7 @@
 //! Creating, describing and deleting queues and addresses.
 
+mod subscriptions;
+
 use super::client::*;
 use crate::world::{each, each_with};
 use packhorse_artemis::{MULTICAST, Packet, Text};
