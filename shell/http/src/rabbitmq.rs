@@ -71,20 +71,34 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             return Ok(Json(messages::publish(call, host, name).await?).into_response());
         }
         ("POST", ["queues", host, name, "get"]) => {
-            return Ok(Json(messages::get(call, &call.qualify(host, name).await?).await?).into_response());
+            return Ok(
+                Json(messages::get(call, &queues::qualify_shared(call, host, name).await?).await?).into_response()
+            );
         }
         ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
         ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
         ("DELETE", ["connections", name]) => node::close_connection(call, name).await?,
-        ("PUT", ["queues", host, name]) => queues::declare(call, call.qualify(host, name).await?).await?,
-        ("DELETE", ["queues", host, name]) => queues::delete(call, call.qualify(host, name).await?).await?,
-        ("DELETE", ["queues", host, name, "contents"]) => queues::purge(call, call.qualify(host, name).await?).await?,
+        ("PUT", ["queues", host, name]) => {
+            queues::declare(call, queues::qualify_shared(call, host, name).await?).await?
+        }
+        ("DELETE", ["queues", host, name]) => {
+            queues::delete(call, queues::qualify_shared(call, host, name).await?).await?
+        }
+        ("DELETE", ["queues", host, name, "contents"]) => {
+            queues::purge(call, queues::qualify_shared(call, host, name).await?).await?
+        }
         ("PUT", ["exchanges", host, name]) => exchanges::declare(call, &call.qualify(host, name).await?).await?,
         ("DELETE", ["exchanges", host, name]) => exchanges::delete(call, &call.qualify(host, name).await?).await?,
         ("POST", ["bindings", host, "e", from, kind @ ("q" | "e"), to]) => {
+            if *kind == "q" {
+                queues::qualify_shared(call, host, to).await?;
+            }
             exchanges::bind(call, [host, from, kind, to]).await?
         }
         ("DELETE", ["bindings", host, "e", from, kind @ ("q" | "e"), to, key]) => {
+            if *kind == "q" {
+                queues::qualify_shared(call, host, to).await?;
+            }
             exchanges::unbind(call, [host, from, kind, to], key).await?
         }
         _ => {

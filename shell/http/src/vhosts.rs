@@ -8,6 +8,7 @@ use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
 use futures_util::future::try_join_all;
 use packhorse_access::Users;
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
@@ -16,6 +17,8 @@ use packhorse_model::{Pattern, host_prefix};
 
 /// Deletions in flight on each shard. They share flushes.
 const CONCURRENT: usize = 256;
+/// While a host's queues are being deleted, its clients, schedules and dead letters can create new ones.
+const MAX_ATTEMPTS: usize = 20;
 
 impl Arguments for VhostArguments {
     const RULES: &[(&str, &str)] =
@@ -85,7 +88,8 @@ pub(crate) async fn put_vhost(State(app): Shared, request: ApiRequest, content: 
 
 /// Delete a virtual host
 ///
-/// This closes its connections, and removes its exchanges and the users' permissions in it.
+/// This closes its connections, and removes its exchanges, schedules, waiting messages and forwarding rules, and the
+/// users' permissions in it.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/vhosts/{name}",
     params(
@@ -98,10 +102,19 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
     request.query.allow(&["force"])?;
     let (name, caller) = (request.name()?, &request.caller);
     let prefix = host_prefix(&name);
-    if request.query.flag("force")? && !prefix.is_empty() {
-        while delete_queues(&app, caller, &prefix).await? {}
-    }
-    let answer = change(&app, caller, RoutingCommand::HostDelete(name)).await?;
+    let is_forced = request.query.flag("force")? && !prefix.is_empty();
+
+    let mut attempts = 0;
+    let answer = loop {
+        while is_forced && delete_queues(&app, caller, &prefix).await? {}
+
+        attempts += 1;
+        match change(&app, caller, RoutingCommand::HostDelete(name.clone())).await {
+            Err(problem) if is_forced && problem.status == StatusCode::CONFLICT && attempts < MAX_ATTEMPTS => {}
+            result => break result?,
+        }
+    };
+
     if !app.node.access().is_open() {
         // They would apply to a later host of the same name.
         let revoke = move |users: &mut Users| {

@@ -69,6 +69,20 @@ pub(super) async fn get(call: &Call, name: &str) -> Result<Value, Problem> {
     Ok(show_all(call, &[queue]).await?.remove(0))
 }
 
+/// Returns the full name of a queue, unless the queue is exclusive. As in RabbitMQ, that applies to administrators too.
+pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Result<String, Problem> {
+    let full_name = call.qualify(host, name).await?;
+
+    // A user without any right on the queue learns nothing about it, and is refused by the operation itself.
+    let is_visible = !call.app().node.access().rights(call.caller.principal(), &full_name).is_empty();
+    let declared = declarations(call.app(), vec![full_name.clone()]).await?;
+    if is_visible && declared.iter().flatten().any(|queue| queue.exclusive) {
+        let detail = format!("cannot obtain exclusive access to locked queue '{name}' in vhost '{host}'");
+        return Err(Problem::bad("queue-locked", detail));
+    }
+    Ok(full_name)
+}
+
 pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Problem> {
     let arguments = call.arguments().into_iter().filter(|(name, _)| name.starts_with("x-")).collect();
     let given = DeclarationArguments {

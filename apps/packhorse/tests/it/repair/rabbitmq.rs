@@ -121,3 +121,95 @@ fn messages_can_be_published_and_fetched_over_http() {
     }
     assert_eq!(get("ack_requeue_true"), json!([]));
 }
+
+/// Returns a connection of `user` that has declared the exclusive queue `private`.
+fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
+    use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Table};
+    use std::io::{Read, Write};
+
+    let response = format!("\0{user}\0hunter2");
+    let mut out = PROTOCOL_HEADER.to_vec();
+    for method in [
+        Method::StartOk { properties: Table(&[]), mechanism: "PLAIN", response: response.as_bytes(), locale: "" },
+        Method::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 },
+        Method::Open { virtual_host: "/", capabilities: "", insist: false },
+    ] {
+        Frame::Method(method).encode(0, &mut out);
+    }
+    Frame::Method(Method::ChannelOpen).encode(1, &mut out);
+    let declaration = Method::QueueDeclare {
+        queue: "private",
+        passive: false,
+        durable: false,
+        exclusive: true,
+        auto_delete: false,
+        no_wait: false,
+        arguments: Table(&[]),
+    };
+    Frame::Method(declaration).encode(1, &mut out);
+
+    let mut socket = std::net::TcpStream::connect(broker.amqp()).unwrap();
+    socket.write_all(&out).unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"private") {
+        let mut byte = [0];
+        socket.read_exact(&mut byte).unwrap();
+        received.extend(byte);
+    }
+    socket
+}
+
+#[test]
+fn no_route_reaches_the_exclusive_queue_of_another_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = crate::users::start_with_admin(dir.path());
+    let ask = |user, line: &str, body: &Value| {
+        let (method, path) = line.split_once(' ').unwrap();
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        call(&broker, &[basic(user)], method, &format!("/api/{path}"), &body)
+    };
+    let user = json!({ "password": "hunter2", "permissions": [{ "pattern": "#", "rights": ["all"] }] });
+    for name in ["ann", "bob"] {
+        ask("admin", &format!("PUT v1/users/{name}"), &user);
+    }
+    let _connection = declare_exclusive(&broker, "ann");
+
+    let message = json!({ "routing_key": "private", "payload": "x", "payload_encoding": "string" });
+    assert_eq!(ask("bob", "POST exchanges/%2F/amq.default/publish", &message).1, json!({ "routed": true }));
+
+    // As in RabbitMQ, these are refused to administrators too.
+    for (line, body) in [
+        ("POST queues/%2F/private/get", json!({ "count": 1, "ackmode": "ack_requeue_false" })),
+        ("DELETE queues/%2F/private/contents", Value::Null),
+        ("DELETE queues/%2F/private", Value::Null),
+        ("PUT queues/%2F/private", json!({})),
+    ] {
+        assert_eq!(["bob", "admin"].map(|user| ask(user, line, &body).0), [400, 400], "{line}");
+    }
+    assert_eq!(ask("admin", "POST bindings/%2F/e/amq.direct/q/private", &json!({ "routing_key": "k" })).0, 400);
+
+    for (line, body) in [
+        ("GET v1/queues/private/messages", Value::Null),
+        ("GET v1/queues/private/messages/1", Value::Null),
+        ("GET v1/queues/private/messages/1/body", Value::Null),
+        ("GET v1/queues/private/messages/1/explain", Value::Null),
+        ("GET v1/queues/private/messages/export", Value::Null),
+        ("GET v1/queues/private/count?selector=a%3D1", Value::Null),
+        ("GET v1/queues/private/dead-letters", Value::Null),
+        ("POST v1/queues/private/pause", Value::Null),
+        ("POST v1/queues/private/messages/move", json!({ "to": "other" })),
+        ("POST v1/queues/private/messages/retry", json!({})),
+        ("POST v1/queues/private/messages/delete", json!({ "all": true })),
+        ("POST v1/queues/private/messages/1/retry", json!({})),
+        ("PATCH v1/queues/private", json!({ "dead_letter": "other" })),
+        ("DELETE v1/queues/private/messages/1", Value::Null),
+        ("DELETE v1/queues/private/messages", Value::Null),
+        ("DELETE v1/queues/private?force=true", Value::Null),
+    ] {
+        let (status, answer) = ask("bob", line, &body);
+        assert_eq!(status, 403, "{line}: {answer}");
+    }
+
+    assert_eq!(ask("bob", "GET queues/%2F/private", &Value::Null).1["messages"], 1);
+    assert_eq!(ask("admin", "GET v1/queues/private/messages/1", &Value::Null).0, 200);
+}
