@@ -151,6 +151,43 @@ impl Access {
         Err(ErrorKind::Denied.error(format!("user {name:?} lacks the {right} permission on {address:?}; {advice}")))
     }
 
+    /// Checks that the principal may publish to the exchange `name`, or make `name` the destination of a binding.
+    pub fn authorize_route(&self, principal: &Principal, name: &str) -> Result<(), Error> {
+        if self.is_granted(principal, Right::Send, name) || self.is_granted(principal, Right::Route, name) {
+            return Ok(());
+        }
+        self.authorize_send(principal, name, || true)
+    }
+
+    /// Checks the right to send. A permission on `amq.default` does not suffice if the destination `is_no_queue`.
+    pub fn authorize_send(
+        &self,
+        principal: &Principal,
+        name: &str,
+        is_no_queue: impl FnOnce() -> bool,
+    ) -> Result<(), Error> {
+        if self.is_granted(principal, Right::Send, name) {
+            return Ok(());
+        }
+
+        self.authorize(principal, Right::Send, name)?;
+        if is_no_queue() {
+            return Err(ErrorKind::Denied.error(format!(
+                "user {:?} lacks the send permission on {name:?}; its permission on amq.default only allows sending to queues",
+                principal.name()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the role or a pattern that matches `name` gives the right.
+    fn is_granted(&self, principal: &Principal, right: Right, name: &str) -> bool {
+        match self.effective_account(principal) {
+            Ok(Some(user)) => user.granted_rights(name).contains(right),
+            _ => self.rights(principal, name).contains(right),
+        }
+    }
+
     /// Checks that the principal has any right in the virtual host with this prefix.
     pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
         let mut granted =

@@ -56,12 +56,18 @@ pub enum Right {
     Delete,
     /// Purge or change the queue, and decide other users' XA branches in it.
     Manage,
+    /// Publish to the exchange of this name, and bind the queue or exchange. [`Right::Send`] allows that too.
+    Route,
 }
 
 impl Right {
-    /// Every right.
+    /// The rights that `all` stands for. They allow everything, so they need not include [`Right::Route`].
     pub const ALL: &[Right] =
         &[Right::Send, Right::Receive, Right::Browse, Right::Create, Right::Delete, Right::Manage];
+
+    fn known() -> impl Iterator<Item = Right> {
+        Right::ALL.iter().copied().chain([Right::Route])
+    }
 
     /// Returns the name that operators use.
     pub fn name(self) -> &'static str {
@@ -72,6 +78,7 @@ impl Right {
             Right::Create => "create",
             Right::Delete => "delete",
             Right::Manage => "manage",
+            Right::Route => "route",
         }
     }
 }
@@ -98,7 +105,7 @@ impl Rights {
 
     /// Returns the names of the rights.
     pub fn names(self) -> Vec<String> {
-        Right::ALL.iter().filter(|right| self.contains(**right)).map(|right| right.name().into()).collect()
+        Right::known().filter(|right| self.contains(*right)).map(|right| right.name().into()).collect()
     }
 
     pub(crate) fn with(self, other: Rights) -> Rights {
@@ -122,12 +129,12 @@ impl FromStr for Rights {
     /// Parses one or more names, separated by commas or spaces. `all` stands for every right.
     fn from_str(text: &str) -> Result<Rights, Error> {
         let all = Rights::of(Right::ALL);
-        let invalid = |word| ErrorKind::Invalid.error(format!("rights must be among {all} or all, got {word:?}"));
+        let invalid = |word| ErrorKind::Invalid.error(format!("rights must be among {all},route or all, got {word:?}"));
         let mut rights = Rights::default();
         for word in text.split(',').flat_map(str::split_whitespace) {
-            rights = match Right::ALL.iter().find(|right| word.eq_ignore_ascii_case(right.name())) {
-                Some(right) => rights.with(Rights::of(&[*right])),
-                None if word.eq_ignore_ascii_case("all") => all,
+            rights = match Right::known().find(|right| word.eq_ignore_ascii_case(right.name())) {
+                Some(right) => rights.with(Rights::of(&[right])),
+                None if word.eq_ignore_ascii_case("all") => rights.with(all),
                 None => return Err(invalid(word)),
             };
         }

@@ -8,6 +8,8 @@ use std::fmt;
 
 /// What a user with the default permissions may do on every address of the virtual host `/`.
 const DEFAULT_RIGHTS: &[Right] = &[Right::Send, Right::Receive, Right::Browse, Right::Create];
+/// The default exchange of AMQP 0-9-1, which leads to every queue of its virtual host.
+const DEFAULT_EXCHANGE: &str = "amq.default";
 /// Users can create their own tokens, so the number needs a limit.
 const MAX_TOKENS: usize = 100;
 
@@ -89,7 +91,27 @@ impl User {
     }
 
     /// Returns the user's rights on an address.
+    ///
+    /// `send` that is granted for exactly `amq.default` applies to every queue of that virtual host.
     pub fn rights(&self, address: &str) -> Rights {
+        let granted = self.granted_rights(address);
+        if !granted.contains(Right::Send) && self.sends_by_default_exchange(address) {
+            return granted.with(Rights::of(&[Right::Send]));
+        }
+        granted
+    }
+
+    fn sends_by_default_exchange(&self, address: &str) -> bool {
+        let (Role::User, Some(permissions)) = (self.role, &self.permissions) else { return false };
+        let default_exchange = (split_host(address).0, DEFAULT_EXCHANGE);
+        let is_granted = permissions
+            .iter()
+            .any(|(pattern, rights)| rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange);
+        is_granted && !packhorse_model::is_system_queue(address)
+    }
+
+    /// Returns the rights that the role and the matching patterns give.
+    pub(crate) fn granted_rights(&self, address: &str) -> Rights {
         // Whoever can write to such a queue can send anywhere.
         let is_reserved = self.role == Role::User && packhorse_model::is_system_queue(address);
         if is_reserved || self.has_default_permissions() && !split_host(address).0.is_empty() {
@@ -122,14 +144,16 @@ impl User {
     /// Removes rights that were granted under exactly this pattern. Fails if that would change nothing.
     pub fn revoke(&mut self, pattern: &Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
+        // `send` allows all that `route` does, so revoking it leaves neither.
+        let revoked = if rights.contains(Right::Send) { rights.with(Rights::of(&[Right::Route])) } else { rights };
         let mut permissions = self.effective_permissions();
-        let Some(granted) = permissions.get_mut(pattern).filter(|granted| granted.without(rights) != **granted) else {
+        let Some(granted) = permissions.get_mut(pattern).filter(|granted| granted.without(revoked) != **granted) else {
             return Err(ErrorKind::NotFound.error(format!(
                 "none of {rights} is granted under the pattern \"{pattern}\"; use a pattern that \
                  `packhorse permission list` shows"
             )));
         };
-        *granted = granted.without(rights);
+        *granted = granted.without(revoked);
         permissions.retain(|_, rights| !rights.is_empty());
         self.permissions = Some(permissions);
         Ok(())

@@ -1,27 +1,16 @@
 //! Translates RabbitMQ's `definitions.json`.
 
+mod policies;
 mod users;
 
 use crate::{Check, source};
 use packhorse_model::{host_prefix, split_host};
-use regex_lite::Regex;
+use policies::Policies;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 const TRANSLATED: [&str; 8] =
     ["vhosts", "users", "permissions", "topic_permissions", "policies", "queues", "exchanges", "bindings"];
-/// The keys of a policy that are also arguments of a queue.
-const QUEUE_POLICY: [&str; 9] = [
-    "message-ttl",
-    "expires",
-    "max-length",
-    "max-length-bytes",
-    "overflow",
-    "delivery-limit",
-    "consumer-timeout",
-    "dead-letter-exchange",
-    "dead-letter-routing-key",
-];
 
 /// The result of [`translate`].
 #[derive(Debug, Default)]
@@ -82,13 +71,15 @@ pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
     }
     let mut translator = Translator { check, result: Translation::default(), defined: BTreeSet::new() };
     translator.hosts(&root);
-    let policies = Vec::from_iter(list(&root["policies"]).iter().filter_map(|policy| translator.policy(policy)));
+    let policies = Policies::read(&mut translator, &root);
     list(&root["queues"]).iter().for_each(|queue| translator.queue(queue, &policies));
     list(&root["exchanges"]).iter().for_each(|exchange| translator.exchange(exchange));
     list(&root["bindings"]).iter().for_each(|binding| translator.binding(binding));
     list(&root["users"]).iter().for_each(|user| users::translate(&mut translator, &root, user));
     for (key, items) in root.as_object().into_iter().flatten().filter(|(key, _)| !TRANSLATED.contains(&key.as_str())) {
-        for item in list(items).iter().filter(|item| item["component"] != "vhost-limits") {
+        for item in
+            list(items).iter().filter(|item| !matches!(text(&item["component"]), "vhost-limits" | "operator_policy"))
+        {
             let kind = item["component"].as_str().unwrap_or(key);
             let why = if kind == "shovel" || kind.starts_with("federation") {
                 "define a bridge instead"
@@ -106,15 +97,31 @@ impl Translator<'_> {
         self.result.omissions.push(format!("{what}: {why}"));
     }
 
+    fn checked_table(&self, kind: &str, fields: &Value) -> Result<String, String> {
+        let given = object(fields).into_iter().filter(|(_, value)| !value.is_null());
+        let lines = given.map(|(key, value)| toml::Value::try_from(value).map(|value| format!("{key} = {value}\n")));
+        let lines = lines.collect::<Result<String, _>>().map_err(|error| error.to_string())?;
+
+        let table = format!("[[{kind}]]\n{lines}\n");
+        (self.check)(&table)?;
+        Ok(table)
+    }
+
+    /// Returns whether the name would put a queue or an exchange into another virtual host, and if so lists it.
+    fn leaves_host(&mut self, kind: &str, item: &Value) -> bool {
+        let leaves = split_host(&full_name(item, "name")).0 != host_prefix(host(item));
+        if leaves {
+            self.omit(&describe(kind, item), "its name begins like those of another virtual host");
+        }
+        leaves
+    }
+
     /// Adds a table if the broker would accept it.
     fn define(&mut self, kind: &'static str, identity: String, what: &str, fields: &Value) {
         if self.defined.contains(&(kind, identity.clone())) {
             return self.omit(what, "it is repeated");
         }
-        let given = object(fields).into_iter().filter(|(_, value)| !value.is_null());
-        let lines = given.map(|(key, value)| toml::Value::try_from(value).map(|value| format!("{key} = {value}\n")));
-        let table = lines.collect::<Result<String, _>>().map(|lines| format!("[[{kind}]]\n{lines}\n"));
-        match table.map_err(|error| error.to_string()).and_then(|table| (self.check)(&table).and(Ok(table))) {
+        match self.checked_table(kind, fields) {
             Ok(table) if table.contains('\u{fffd}') => self.omit(what, "it must be UTF-8"),
             Ok(table) => {
                 self.result.definitions += &table;
@@ -139,56 +146,49 @@ impl Translator<'_> {
         }
     }
 
-    fn policy<'v>(&mut self, policy: &'v Value) -> Option<(Regex, &'v Value)> {
-        let what = describe("policy", policy);
-        let pattern =
-            Regex::new(text(&policy["pattern"])).map_err(|error| self.omit(&what, &error.to_string())).ok()?;
-        for key in object(&policy["definition"]).keys() {
-            let is_known = QUEUE_POLICY.contains(&key.as_str());
-            let why = if is_known {
-                "applies only to the queues in this file"
-            } else {
-                "is left out, because it has no counterpart"
-            };
-            self.omit(&what, &format!("{key} {why}"));
+    fn queue(&mut self, queue: &Value, policies: &Policies<'_>) {
+        if self.leaves_host("queue", queue) {
+            return;
         }
-        Some((pattern, policy))
-    }
 
-    fn queue(&mut self, queue: &Value, policies: &[(Regex, &Value)]) {
+        let what = describe("queue", queue);
+        let kind = queue["arguments"]["x-queue-type"].as_str().or(queue["type"].as_str()).unwrap_or("classic");
+        let kind = kind.trim_start_matches("rabbit_").trim_end_matches("_queue");
+
         let mut arguments = object(&queue["arguments"]);
         arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());
-        let kind = queue["arguments"]["x-queue-type"].as_str().or(queue["type"].as_str()).unwrap_or("classic");
         // The host's default type shows as an argument, which its clients do not give.
         arguments.remove("x-queue-type");
-        arguments.insert("queue-type".into(), kind.trim_start_matches("rabbit_").trim_end_matches("_queue").into());
-        let applies = |(pattern, policy): &&(Regex, &Value)| {
-            let to = policy["apply-to"].as_str().unwrap_or("all");
-            host(policy) == host(queue)
-                && (matches!(to, "all" | "queues") || to.starts_with(kind))
-                && pattern.is_match(text(&queue["name"]))
-        };
-        if let Some((_, policy)) =
-            policies.iter().filter(applies).max_by_key(|(_, it)| it["priority"].as_i64().unwrap_or(0))
-        {
-            arguments.extend(
-                object(&policy["definition"]).into_iter().filter(|(key, _)| QUEUE_POLICY.contains(&key.as_str())),
-            );
+        arguments.insert("queue-type".into(), kind.into());
+        if kind == "classic" && arguments.remove("x-delivery-limit").is_some() {
+            self.omit(&what, "x-delivery-limit is left out, because a classic queue has no delivery limit");
         }
-        let declaration = json!({ "durable": queue["durable"] != false, "auto_delete": queue["auto_delete"] == true, "arguments": arguments });
+
         let name = full_name(queue, "name");
-        self.define(
-            "queue",
-            name.clone(),
-            &describe("queue", queue),
-            &json!({ "name": format!("queue://{name}"), "declaration": declaration }),
-        );
+        let declaration = json!({ "durable": queue["durable"] != false, "auto_delete": queue["auto_delete"] == true, "arguments": arguments });
+        let mut fields = json!({ "name": format!("queue://{name}"), "declaration": declaration });
+
+        // A key of a policy that cannot apply must not cost the whole queue.
+        if self.checked_table("queue", &fields).is_ok() {
+            for (key, value) in policies.for_queue(queue, kind) {
+                let mut extended = fields.clone();
+                extended["declaration"]["arguments"][&key] = value;
+                match self.checked_table("queue", &extended) {
+                    Ok(_) => fields = extended,
+                    Err(why) => self.omit(&what, &format!("{key} of its policy is left out: {why}")),
+                }
+            }
+        }
+        self.define("queue", name, &what, &fields);
     }
 
     fn exchange(&mut self, exchange: &Value) {
         let (arguments, delayed) = (&exchange["arguments"], exchange["type"] == "x-delayed-message");
         let (name, what) = (full_name(exchange, "name"), describe("exchange", exchange));
-        if text(&exchange["name"]).is_empty() || text(&exchange["name"]).starts_with("amq.") {
+        if text(&exchange["name"]).is_empty()
+            || text(&exchange["name"]).starts_with("amq.")
+            || self.leaves_host("exchange", exchange)
+        {
             return;
         }
         for key in

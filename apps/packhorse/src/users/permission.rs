@@ -18,7 +18,7 @@ pub(crate) enum Permission {
         /// Comma-separated names, addresses or patterns: . separates segments, * matches one segment and # any number
         #[arg(value_parser = check_patterns)]
         pattern: String,
-        /// Any of send, receive, browse, create, delete and manage, or all
+        /// Any of send, receive, browse, create, delete, manage and route, or all
         #[arg(required = true)]
         rights: Vec<Rights>,
     },

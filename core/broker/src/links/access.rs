@@ -4,7 +4,7 @@ use super::{Addresses, Broker, Event, TxnWork, XaMode};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_access::{Access, Permit, Resource, Right};
-use packhorse_model::{ConnectionId, QueueName};
+use packhorse_model::{Address, ConnectionId, QueueName};
 use std::sync::Arc;
 
 /// The right that a user's link depends on.
@@ -45,6 +45,10 @@ impl Addresses<'_> {
     pub(super) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
+        }
+        if right == Right::Send {
+            let is_topic = || self.topology.directory().by_address(&Address::Topic(queue.clone())).is_some();
+            return Ok(self.cx.access.authorize_send(user, queue.as_str(), is_topic)?);
         }
         Ok(self.cx.access.authorize(user, right, queue.as_str())?)
     }

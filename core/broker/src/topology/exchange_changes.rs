@@ -140,7 +140,7 @@ impl ExchangeEditor<'_> {
         if let Some(alternate) = &new.alternate {
             check_not_default(alternate).and(check_same_host(name, alternate))?;
             self.cx.access.authorize(user, Right::Receive, name)?;
-            self.cx.access.authorize(user, Right::Send, QueueName::new(alternate)?.as_str())?;
+            self.cx.access.authorize_route(user, QueueName::new(alternate)?.as_str())?;
         }
         if self.topology.exchanges.all().len() >= MAX_EXCHANGES {
             return Err(Error::new(
@@ -163,7 +163,7 @@ impl ExchangeEditor<'_> {
         check_not_default(&binding.source).and(check_not_default(&binding.destination))?;
         check_same_host(&binding.source, &binding.destination)?;
         self.cx.access.authorize(user, Right::Receive, &binding.source)?;
-        Ok(self.cx.access.authorize(user, Right::Send, &binding.destination)?)
+        Ok(self.cx.access.authorize_route(user, &binding.destination)?)
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<(), Error> {

@@ -73,7 +73,13 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     }
     let message = compose(&call.body, exchange, key)?;
     let name = call.qualify(host, if exchange.is_empty() { key } else { exchange }).await?;
-    call.app().node.access().authorize(call.caller.principal(), Right::Send, &name)?;
+    let access = call.app().node.access();
+    if exchange.is_empty() {
+        access.authorize(call.caller.principal(), Right::Send, &name)?;
+    } else {
+        access.authorize_route(call.caller.principal(), &name)?;
+    }
+
     let queues = if exchange.is_empty() {
         vec![name]
     } else if exchanges::all(call.app()).await?.iter().any(|it| it.name == name && it.internal) {

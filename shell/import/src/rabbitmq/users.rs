@@ -4,10 +4,12 @@ use super::{Translator, host, list, text};
 use packhorse_model::{Pattern, host_prefix, split_host};
 use regex_lite::Regex;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 pub(super) const PREDEFINED: [&str; 5] = ["amq.direct", "amq.fanout", "amq.topic", "amq.headers", "amq.match"];
-const RIGHTS: [(&str, &[&str]); 3] =
-    [("configure", &["create", "delete"]), ("write", &["send"]), ("read", &["receive", "browse"])];
+/// The name by which a permission refers to the default exchange.
+const DEFAULT_EXCHANGE: &str = "amq.default";
+const FIELDS: [&str; 3] = ["configure", "write", "read"];
 
 pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     let (name, what) = (text(&user["name"]), format!("user {:?}", text(&user["name"])));
@@ -29,14 +31,19 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
     if user["limits"]["max-channels"].is_u64() {
         translator.omit(&what, "max-channels is left out; see max_links");
     }
+
+    // A later permission replaces an earlier one for the same host.
+    let own = list(&root["permissions"]).iter().filter(|permission| permission["user"] == name);
+    let by_host = BTreeMap::from_iter(own.map(|permission| (host(permission), permission)));
+
     if tags.contains(&"administrator") {
         fields["role"] = "admin".into();
+        translator.omit(&what, "as an administrator, it has every right in every vhost, whatever its permissions were");
     } else {
-        tags.iter().for_each(|tag| {
-            translator.omit(&what, &format!("the tag {tag} is left out; the roles are user, viewer and admin"))
-        });
-        let own = list(&root["permissions"]).iter().filter(|it| it["user"] == name);
-        fields["permissions"] = own.flat_map(|permission| grants(translator, root, permission)).collect();
+        for tag in &tags {
+            translator.omit(&what, &format!("the tag {tag} is left out; the roles are user, viewer and admin"));
+        }
+        fields["permissions"] = by_host.values().flat_map(|permission| grants(translator, root, permission)).collect();
     }
     translator.define("user", name.into(), &what, &fields);
 }
@@ -46,7 +53,7 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
     let topics = list(&root["topic_permissions"])
         .iter()
         .filter(|it| it["user"] == permission["user"] && host(it) == host(permission));
-    for (field, rights) in RIGHTS.into_iter().filter(|(field, _)| !matches!(text(&permission[field]), "" | "^$")) {
+    for field in FIELDS.into_iter().filter(|field| !matches!(text(&permission[field]), "" | "^$")) {
         let what =
             format!("permission {field} of user {:?} in vhost {:?}", text(&permission["user"]), host(permission));
         let is_limited =
@@ -57,36 +64,52 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
                 .omit(&what, &format!("exchange {name:?} is left out, because rights cannot depend on routing keys"))
         });
         let expression = text(&permission[field]);
-        let names = match (exact_pattern(expression).filter(|_| withheld.is_empty()), Regex::new(expression)) {
-            (Some(pattern), _) => vec![pattern],
-            (None, Ok(regex)) => {
-                translator.omit(&what, &format!("{expression:?} is granted only for the names in this file"));
-                let defined = translator
-                    .defined
-                    .iter()
-                    .filter(|(kind, name)| matches!(*kind, "queue" | "exchange") && split_host(name).0 == prefix);
-                let all = defined
-                    .map(|(kind, name)| (*kind, split_host(name).1))
-                    .chain(PREDEFINED.map(|name| ("exchange", name)));
-                // The default exchange leads to every queue.
-                let has_queues = field == "write" && regex.is_match("amq.default");
-                let matching = all
-                    .filter(|(kind, name)| regex.is_match(name) || has_queues && *kind == "queue")
-                    .map(|(_, name)| name);
-                matching
-                    .filter(|name| !withheld.contains(name) && !name.contains(['*', '#']))
-                    .map(String::from)
-                    .collect()
-            }
-            (None, Err(error)) => {
+        let regex = match Regex::new(expression) {
+            Ok(regex) => regex,
+            Err(error) => {
                 translator.omit(&what, &error.to_string());
                 continue;
             }
+        };
+
+        let mut names = match exact_pattern(expression) {
+            Some(pattern) if withheld.is_empty() => vec![pattern],
+            _ => {
+                translator.omit(&what, &format!("{expression:?} is granted only for the names in this file"));
+                let mut names = defined_names(translator, &prefix);
+                names.retain(|name| regex.is_match(name) && !withheld.contains(&name.as_str()));
+                names
+            }
+        };
+
+        // Only `write` on the default exchange lets a client send to a queue by its name, and then to every queue.
+        let sends_to_queues = field == "write" && regex.is_match(DEFAULT_EXCHANGE);
+        if sends_to_queues && !names.iter().any(|name| name == "#" || name == DEFAULT_EXCHANGE) {
+            names.push(DEFAULT_EXCHANGE.into());
+        }
+
+        let rights: &[&str] = match field {
+            "configure" => &["create", "delete"],
+            "read" => &["receive", "browse"],
+            _ if sends_to_queues => &["send"],
+            _ => &["route"],
         };
         let patterns = names.iter().flat_map(|name| Pattern::new(&format!("{prefix}{name}")));
         grants.extend(patterns.map(|pattern| json!({ "pattern": pattern.spelling(), "rights": rights })));
     }
     grants
+}
+
+/// Returns the names of the queues and exchanges in the host with this prefix, except those that read as wildcards.
+fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
+    let mut names = Vec::from(PREDEFINED.map(String::from));
+    for (kind, full_name) in &translator.defined {
+        let (own_prefix, name) = split_host(full_name);
+        if matches!(*kind, "queue" | "exchange") && own_prefix == prefix && !name.contains(['*', '#']) {
+            names.push(name.into());
+        }
+    }
+    names
 }
 
 /// Returns the pattern that matches the same names, if the expression has a usual form.

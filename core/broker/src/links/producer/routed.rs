@@ -93,7 +93,7 @@ impl Addresses<'_> {
         if split_host(name).1.is_empty() || *user == Principal::System {
             return Ok(());
         }
-        self.cx.access.authorize(user, Right::Send, name)?;
+        self.cx.access.authorize_route(user, name)?;
         if self.topology.exchanges().all().get(name).ok_or_else(|| missing("exchange", name))?.internal {
             return Err(Error::new(
                 ErrorKind::Unauthorized,
