@@ -112,7 +112,8 @@ impl Declarer {
                 let local = split_host(name.as_str()).1;
                 let action = if passive {
                     QueueAction::Inspect
-                } else if local.starts_with("amq.") && !local.starts_with("amq.gen-") {
+                } else if local.starts_with("amq.") && !queue.is_empty() {
+                    // That includes generated names, or another user could get the replies to one who is away.
                     return refuse(ACCESS_REFUSED, format!("queue name '{local}' contains reserved prefix 'amq.*'"));
                 } else {
                     let (arguments, settings) = arguments::queue(name, arguments)?;

@@ -203,3 +203,12 @@ fn a_transaction_returns_messages_without_a_queue_only_when_it_commits() {
         c.expect(world, "commit", "");
     });
 }
+
+#[test]
+fn only_the_broker_chooses_a_generated_name() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue amq.gen-of-a-client-that-is-away +exclusive", "403");
+        c.expect(world, "queue - +exclusive; count -", "0/0");
+    });
+}
