@@ -8,6 +8,7 @@ mod calls;
 mod changes;
 mod explanations;
 mod lists;
+mod queue_deletion;
 mod reach;
 mod serving;
 mod subscriptions;
@@ -66,6 +67,15 @@ pub(crate) async fn extend(State(app): Shared, mut request: Request, next: Next)
         let local = Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
         let deletion = subscriptions::Deletion { is_forced: query.flag("force")?, needs_all: on_all == Some(true) };
         return Ok(deletion.run(&nodes, local, &route, &call).await.into_response());
+    }
+    if !nodes.is_alone()
+        && !is_for_one
+        && let Some(queue) = queue_deletion::find(&nodes, request.method(), &route, &uri).await
+    {
+        let call = Call { method: Method::DELETE, uri, ..Call::default() };
+        let local = Box::pin(async { NodeAnswer::read(&app.node.name, next.run(request).await).await });
+        let deletion = subscriptions::Deletion { is_forced: query.flag("force")?, needs_all: on_all == Some(true) };
+        return Ok(deletion.delete_queue(&nodes, local, &queue, &call).await.into_response());
     }
     if reach == Reach::Change && !nodes.is_alone() && remote.is_none() && on_all != Some(true) {
         return Ok(changes::on_this_node(NodeAnswer::read(&app.node.name, next.run(request).await).await));

@@ -119,9 +119,30 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     assert_eq!([&a.queue("orders")["paused"], &b.queue("orders")["paused"]], [false, true]);
 
     has(&run(&b, "queue move orders old --cluster"), "node a: done, 9 messages");
-    has(&fail(&b, "queue delete old --cluster"), "carried out on b only; node a:");
+    has(&fail(&b, "queue delete old --cluster"), "holds 9 messages and has 0 consumers on node a");
     has(&run(&b, "queue delete old --force --cluster"), "deleted with 9 messages");
     until("the deletion", &|| api(&b, "queues/old")["status"] == 404);
+}
+
+#[test]
+fn deleting_a_queue_removes_it_from_all_nodes_or_from_none() {
+    let (_dir, [a, b, c]) = cluster();
+    let exists = || [&a, &b, &c].map(|node| api(node, "queues/orders?cluster=false")["name"] == "orders");
+    run(&a, "queue create orders");
+    run(&b, "send orders x --count 3");
+
+    for (node, flags) in [(&a, ""), (&a, " --cluster"), (&b, ""), (&b, " --cluster")] {
+        has(&fail(node, &format!("queue delete orders{flags}")), "holds 3 messages");
+        assert_eq!(exists(), [true; 3], "{flags}");
+    }
+
+    run(&c, "tx prepare 7:01:01 --send orders=x");
+    has(&fail(&a, "queue delete orders --force"), "in doubt on node c");
+    assert_eq!((exists(), &b.queue("orders")["depth"]), ([true; 3], &json!(3)));
+    run(&c, "tx rollback 7:01:01 --reason test");
+
+    has(&run(&a, "queue delete orders --force"), "deleted with 3 messages");
+    until("the deletion", &|| exists() == [false; 3]);
 }
 
 #[test]

@@ -170,15 +170,17 @@ wire_struct! {
         pub(crate) is_classic: bool,
         /// The part of `depth` that consumers hold.
         pub(crate) unacknowledged: u64,
+        /// A prepared transaction has work in it, so it cannot be deleted.
+        pub(crate) is_in_doubt: bool,
     }
 }
 
 impl Census {
-    /// Decodes a node's response. That of an older release ends before `unacknowledged`, which then counts as zero.
+    /// Decodes a node's response. That of an older release ends before `unacknowledged`, and the rest counts as zero.
     pub(crate) fn from_response(payload: &[u8]) -> Option<Census> {
         use packhorse_lane::wire::Wire;
 
-        let padded = [payload, &0_u64.encode()].concat();
+        let padded = [payload, &(0_u64, false).encode()].concat();
         Census::get(&mut &padded[..]).ok()
     }
 
@@ -189,6 +191,7 @@ impl Census {
         self.consumers += other.consumers;
         self.has_sole_consumer |= other.has_sole_consumer;
         self.is_recent |= other.is_recent;
+        self.is_in_doubt |= other.is_in_doubt;
     }
 }
 
@@ -217,7 +220,7 @@ mod tests {
     fn the_census_of_an_older_node_counts_no_message_as_unacknowledged() {
         let census = Census { depth: 3, unacknowledged: 2, ..Census::default() };
         let response = census.encode();
-        let older_response = &response[..response.len() - size_of::<u64>()];
+        let older_response = &response[..response.len() - (0_u64, false).encode().len()];
 
         assert_eq!(Census::from_response(&response), Some(census));
         assert_eq!(Census::from_response(older_response), Some(Census { unacknowledged: 0, ..census }));

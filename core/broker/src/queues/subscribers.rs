@@ -202,6 +202,7 @@ impl Consumers<'_> {
             messages: queue.ready(),
             depth: stats.depth,
             unacknowledged: stats.acquired,
+            is_in_doubt: queue.in_doubt(),
             consumers: active().count() as u64,
             has_sole_consumer: active().any(|it| it.role == Some(ConsumerRole::Sole)),
             ..Census::default()

@@ -47,7 +47,7 @@ impl SilentNodes {
 /// The other nodes, as one user asks them.
 pub(crate) struct Nodes {
     pub(super) app: Arc<App>,
-    principal: Principal,
+    pub(super) principal: Principal,
     others: Vec<String>,
 }
 

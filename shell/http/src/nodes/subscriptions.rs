@@ -17,7 +17,7 @@ pub(super) fn ends_some(method: &Method, route: &str) -> bool {
 
 pub(super) struct Deletion {
     pub(super) is_forced: bool,
-    /// An unknown node fails the request. Otherwise that node restores the subscription if it has messages.
+    /// An unknown node fails the request. Otherwise that node restores what was deleted if it has messages.
     pub(super) needs_all: bool,
 }
 
@@ -43,6 +43,15 @@ impl Deletion {
         if !spans_nodes && !self.needs_all {
             return local.await;
         }
+        self.run_everywhere(nodes, local, call).await
+    }
+
+    pub(super) async fn run_everywhere(
+        self,
+        nodes: &Nodes,
+        local: BoxFuture<'_, NodeAnswer>,
+        call: &Call,
+    ) -> NodeAnswer {
         let mut answers = nodes.ask_all(local, call).await;
         let tolerates_missing = !self.needs_all && answers.iter().any(NodeAnswer::is_ok);
         let missing = Vec::from_iter(answers.extract_if(.., |answer| tolerates_missing && answer.is_missing()));

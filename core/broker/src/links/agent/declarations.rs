@@ -180,7 +180,7 @@ impl Task {
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
         let Census { depth, unacknowledged, consumers, is_recent, .. } = self.census;
         let refuse = |why| Err(Error::new(ErrorKind::Invalid, format!("queue {} {why}", located(self.name.as_str()))));
-        Ok(match self.action {
+        let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
             // An unreachable node follows the catalog later, or restores the queue if it has messages.
             _ if let Call::Delete { .. } = self.call => Step::Done,
@@ -200,7 +200,13 @@ impl Task {
                 Step::Call(Call::Delete { force: true })
             }
             _ => Step::Done,
-        })
+        };
+
+        // The other nodes would delete their parts of the queue nonetheless.
+        if self.census.is_in_doubt && matches!(step, Step::Call(Call::Delete { .. })) {
+            return refuse("in use by a prepared transaction");
+        }
+        Ok(step)
     }
 }
 
