@@ -3,6 +3,11 @@
 //! Merging is commutative, associative and idempotent, so nodes that have seen the same changes in any order agree.
 //! Each change also gets the next local *position*, by which a peer asks for what it has not seen.
 
+mod kept_routes;
+mod token_seals;
+
+pub(crate) use token_seals::amendment_prefix;
+
 use crate::mail::{Kind, stable_hash};
 use crate::storage::Storage;
 use bytes::Bytes;
@@ -17,6 +22,9 @@ const IMPORTED: u64 = 1 << (COUNTER_BITS - 1);
 /// Beyond this many tombstones, those of this age are dropped once all nodes have them.
 const MAX_TOMBSTONES: usize = 1024;
 const TOMBSTONE_MS: u64 = 600_000;
+/// A page ends when it reaches either of these.
+const PAGE_DEFINITIONS: usize = 1024;
+const PAGE_BYTES: usize = 1 << 20;
 
 /// How a change ranks against concurrent ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +46,15 @@ struct Entry {
     source: Option<BrokerId>,
 }
 
+/// Consecutive changes, for another node.
+#[derive(Debug)]
+pub(crate) struct Page {
+    pub(crate) definitions: Vec<Definition>,
+    /// The position at which the page ends.
+    pub(crate) through: u64,
+    pub(crate) is_last: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Catalog {
     own: BrokerId,
@@ -49,6 +66,11 @@ pub(crate) struct Catalog {
     conflicts: SortedSet<Key>,
     /// Changes that their service has not been told of.
     unapplied: SortedSet<Key>,
+    kept_routes: kept_routes::KeptRoutes,
+    /// Since the start, every account has got a seal for its tokens.
+    has_sealed_accounts: bool,
+    /// This broker has yet to compare its definitions with its cluster's, and must merge none of those.
+    is_apart: bool,
     holds: usize,
     has_changed: bool,
     is_stored: bool,
@@ -65,6 +87,9 @@ impl Catalog {
             tombstones,
             conflicts,
             unapplied,
+            kept_routes: Default::default(),
+            has_sealed_accounts: false,
+            is_apart: false,
             holds: 0,
             has_changed: false,
             is_stored: false,
@@ -79,6 +104,20 @@ impl Catalog {
 
     pub(crate) fn set_stored(&mut self) {
         self.is_stored = true;
+    }
+
+    pub(crate) fn is_apart(&self) -> bool {
+        self.is_apart
+    }
+
+    pub(crate) fn set_apart(&mut self, is_apart: bool) {
+        self.is_apart = is_apart;
+    }
+
+    /// Returns whether anything was defined explicitly, or before the catalog.
+    pub(crate) fn has_deliberate_definitions(&self) -> bool {
+        let mut records = self.entries.values().map(|entry| &entry.definition);
+        records.any(|record| record.kind != Kind::Node as u8 && record.version >= IMPORTED)
     }
 
     /// Returns a record, which may be a tombstone.
@@ -118,10 +157,25 @@ impl Catalog {
         self.entries.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// Returns the positions behind `after`, each with its record unless that came from `peer`.
-    pub(crate) fn changes(&self, after: u64, peer: BrokerId) -> impl Iterator<Item = (u64, Option<&Definition>)> {
-        let rest = self.entries.range(after.saturating_add(1)..);
-        rest.map(move |(at, entry)| (*at, (entry.source != Some(peer)).then_some(&entry.definition)))
+    /// Returns the changes behind the position `after`. `is_known` tells by its position and its source whether a
+    /// change can be left out.
+    pub(crate) fn page(&self, after: u64, is_known: &dyn Fn(u64, BrokerId) -> bool) -> Page {
+        let mut definitions = Vec::new();
+        let mut through = after;
+        let mut bytes = 0;
+        for (&position, entry) in self.entries.range(after.saturating_add(1)..).take(PAGE_DEFINITIONS) {
+            through = position;
+            if entry.source.is_some_and(|source| is_known(position, source)) {
+                continue;
+            }
+
+            bytes += entry.definition.encode().len();
+            definitions.push(entry.definition.clone());
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Page { definitions, through, is_last: through == self.position() }
     }
 
     /// Returns the record for a change that this node makes.
@@ -133,7 +187,8 @@ impl Catalog {
         value: Option<Bytes>,
         change: Change,
     ) -> Definition {
-        let next = self.get(kind, name).map_or(0, |old| old.version.saturating_add(1));
+        let previous = self.get(kind, name).into_iter().chain(self.seal_of(kind as u8, name));
+        let next = previous.map(|old| old.version.saturating_add(1)).max().unwrap_or(0);
         let version = match change {
             Change::Explicit => (wall_ms.max((next >> COUNTER_BITS) + 1) << COUNTER_BITS).max(next),
             Change::Implicit => next + u64::from(next == IMPORTED),
@@ -164,16 +219,32 @@ impl Catalog {
         self.insert(position, Entry { source: source.filter(|_| definition == new), definition });
     }
 
-    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to `position`.
-    pub(crate) fn forget_tombstones(&mut self, storage: &mut Storage, wall_ms: u64, position: u64) {
-        let last = position.min(wall_ms.saturating_sub(TOMBSTONE_MS) << COUNTER_BITS);
-        while self.tombstones.len() > MAX_TOMBSTONES
-            && let Some(&at) = self.tombstones.first().filter(|at| **at <= last)
-        {
-            self.tombstones.remove(&at);
-            let Definition { kind, name, .. } = self.entries.remove(&at).expect("the indexes agree").definition;
-            self.positions.remove(&(kind, name));
-            storage.set_meta(MetaKind::Catalog, at.encode(), None);
+    /// Removes a record without a tombstone.
+    pub(crate) fn forget(&mut self, storage: &mut Storage, kind: u8, name: &str) {
+        let key = (kind, name.to_owned());
+        let Some(position) = self.positions.remove(&key) else { return };
+        self.entries.remove(&position);
+        self.tombstones.remove(&position);
+        self.conflicts.remove(&key);
+        storage.set_meta(MetaKind::Catalog, position.encode(), None);
+    }
+
+    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to `position`, and this
+    /// node must have caught up with them.
+    pub(crate) fn forget_tombstones(&mut self, storage: &mut Storage, wall_ms: u64, position: u64, is_alone: bool) {
+        let old_enough = wall_ms.saturating_sub(TOMBSTONE_MS) << COUNTER_BITS;
+        if self.tombstones.len() >= MAX_TOMBSTONES && !is_alone && !self.has_sealed_accounts {
+            self.has_sealed_accounts = true;
+            self.seal_accounts(storage, wall_ms, old_enough);
+        }
+
+        let excess = self.tombstones.len().saturating_sub(MAX_TOMBSTONES);
+        let due = self.tombstones.iter().take(excess).take_while(|at| **at <= position.min(old_enough));
+        let due = Vec::from_iter(due.map(|at| self.entries[at].definition.clone()));
+
+        self.seal_revoked_tokens(storage, wall_ms, &due);
+        for tombstone in due {
+            self.forget(storage, tombstone.kind, &tombstone.name);
         }
     }
 
@@ -204,7 +275,7 @@ impl Catalog {
         // The tombstone of a virtual host gives the next one of that name its generation.
         let is_frequent = is_routing && *kind != Kind::VirtualHost as u8
             || matches!(Kind::from_number(*kind), Some(Kind::Queue | Kind::Topic | Kind::Subscription))
-            || *kind == Kind::User as u8 && name.contains(":token:");
+            || token_seals::account_of_token(*kind, name).is_some();
         self.tombstones.extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
@@ -257,7 +328,7 @@ impl Catalog {
     }
 }
 
-fn is_tombstone(definition: &Definition) -> bool {
+pub(crate) fn is_tombstone(definition: &Definition) -> bool {
     definition.values.iter().all(|(_, value)| value.is_none())
 }
 

@@ -121,7 +121,10 @@ impl Cluster {
     fn update(&mut self, cx: &mut Context) {
         if self.has_started {
             for (node, definitions) in self.unmerged.drain(..) {
-                replication::merge(cx, node, definitions);
+                // A broker that joins later gets these records from the node that accepts it.
+                if !cx.catalog.is_apart() {
+                    replication::merge(cx, node, definitions);
+                }
             }
         }
         cx.catalog.clear_changed();

@@ -1,7 +1,8 @@
 //! Gives this node the queues, topics and durable subscriptions of the catalog.
 //!
 //! The registry compares a record with what exists, takes one step towards it, and compares again when that is done.
-//! A queue that another node has deleted goes only if it is unused here. Otherwise this node defines it again.
+//! A queue that another node has deleted goes only if it is unused here. Otherwise this node defines it again,
+//! with its bindings.
 
 mod conflicts;
 mod steps;
@@ -18,7 +19,7 @@ use crate::mail::{
 use crate::queues::QueueSet;
 use crate::topology::{Record, Topology};
 use packhorse_lane::wire::{Definition, Wire};
-use packhorse_model::{Address, BrokerId, QueueId, QueueName, Reason, ShardId, SortedMap};
+use packhorse_model::{Address, BrokerId, QueueId, QueueKind, QueueName, Reason, ShardId, SortedMap};
 use packhorse_queue::DiscardReason;
 
 /// How long a deleted queue that is in use here stays deleted elsewhere, so that it can be deleted node by node. Also
@@ -158,6 +159,9 @@ impl Reconciler<'_> {
             }
             _ => address.as_ref().and_then(|address| self.topology.id_of(address)),
         };
+        if kind == Kind::Queue && (id.is_none() || wanted.is_some()) {
+            self.cx.catalog.drop_routes(&mut self.cx.storage, name);
+        }
         let Some(id) = id else {
             let created = wanted.and_then(|record| match kind {
                 Kind::Subscription => self.queues.subscriptions(self.cx, self.topology).copy_subscription(&record),
@@ -255,6 +259,11 @@ impl Reconciler<'_> {
             queue.name
         ));
         self.write_record(queue.id, Change::Implicit);
+
+        if queue.id.kind() == QueueKind::Queue {
+            let wall_ms = self.cx.wall_ms();
+            self.cx.catalog.restore_routes(&mut self.cx.storage, wall_ms, queue.name.as_str());
+        }
     }
 
     /// A subscription ends with its messages, unless this node has confirmed some while it could not know of that.

@@ -2,6 +2,7 @@
 //!
 //! Events change the tables and make [`Peers::tick`] due, which then brings the connections in line with them.
 
+mod admission;
 mod bridges;
 mod calls;
 mod cluster;
@@ -47,6 +48,8 @@ const STOPPING: &str = "the broker is stopping";
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     lineage: Lineage,
+    /// Why this broker stays out of its cluster, as of the latest comparison.
+    join_conflicts: Vec<String>,
     bridges: Bridges,
     dials: Dials,
     join: Join,
@@ -177,6 +180,7 @@ impl Peers {
     }
 
     fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
+        self.update_admission(cx);
         self.update_removal(cx);
         self.place_bridges(cx);
         // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
@@ -203,6 +207,7 @@ impl Peers {
     }
 
     fn update_connection(&mut self, cx: &mut Context, session: SessionRef) {
+        self.send_comparison_frames(cx, session);
         let Some(connection) = self.connections.get(&session) else { return };
         let is_late = connection.deadline_ms.is_some_and(|deadline| deadline <= cx.now.mono_ms());
         let is_bridge = connection.opened.member.is_none();

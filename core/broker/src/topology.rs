@@ -359,10 +359,15 @@ impl Topology {
         self.define_subscription(cx, id, None);
         let Some(queue) = self.directory.remove(id) else { return };
         // The node that deleted the queue has removed its bindings, and later ones belong to a successor.
-        if cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id) {
+        let has_bindings = cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
+        if id.kind() == QueueKind::Queue {
+            cx.catalog.drop_routes(&mut cx.storage, queue.name.as_str());
+        }
+        // The queue's tombstone goes first, so that other nodes know why the bindings end.
+        self.record_deletion(cx, &queue);
+        if has_bindings {
             ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
         }
-        self.record_deletion(cx, &queue);
         Topology::settle(cx, id);
         if id.is_transient() {
             // Its shard tells all others directly.

@@ -23,7 +23,9 @@ use alloc::vec::Vec;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
+/// The first version with [`Control::Compare`].
+pub const COMPARISON_VERSION: u16 = 6;
 /// The first version with [`ClusterFrame`].
 pub const CATALOG_VERSION: u16 = 5;
 

@@ -85,6 +85,45 @@ fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
 }
 
 #[test]
+fn a_broker_whose_administrator_differs_stays_out_until_that_user_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    std::fs::create_dir(dir.join("b")).unwrap();
+    Broker::start(&dir.join("b"), &["--set", "auth.admin_password=its own"]).kill();
+    let a = joined(dir, "a", None, &ADMIN);
+    let b = start(dir, "b", Some(&a), &[]);
+    crate::database::until("the outcome", || readiness(&b) != "not-joined");
+
+    assert_eq!(readiness(&b), "definition-conflict");
+    assert!(admin(&a, "user list").contains("admin"));
+    let mut status = b.command(&["cluster", "status"]);
+    let status = done(status.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "its own"));
+    assert!(status.contains("user \"admin\""), "{status}");
+
+    offline(dir, "b", "user add keeper --role admin --no-password");
+    offline(dir, "b", "user remove admin");
+    crate::database::until("the join", || readiness(&b) == "ready");
+    crate::database::until("the users", || {
+        let mut list = b.command(&["user", "list"]);
+        list.env("PACKHORSE_USER", "admin").env("PACKHORSE_PASSWORD", "secret").output().unwrap().status.success()
+    });
+    assert!(admin(&a, "user list").contains("admin"));
+}
+
+#[test]
+fn a_broker_with_the_same_first_administrator_joins_and_locks_nobody_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    std::fs::create_dir(dir.join("b")).unwrap();
+    Broker::start(&dir.join("b"), &ADMIN).kill();
+    let a = joined(dir, "a", None, &ADMIN);
+    let b = joined(dir, "b", Some(&a), &ADMIN);
+
+    admin(&b, "user add ann --no-password");
+    assert!(admin(&a, "user list").contains("ann"));
+}
+
+#[test]
 fn a_guest_of_a_node_that_has_not_joined_defines_nothing() {
     let (dir, seed) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let seed = seed.local_addr().unwrap().to_string();

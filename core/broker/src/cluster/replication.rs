@@ -3,6 +3,7 @@
 //! The receiver stores a *cursor*, its position in the sender's catalog, so a reconnect costs only what has changed.
 
 use super::{framed, send};
+use crate::catalog::Page;
 use crate::context::Context;
 use crate::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
 use packhorse_lane::wire::{ClusterFrame, Definition, Wire};
@@ -10,9 +11,6 @@ use packhorse_model::{BrokerId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 use std::collections::VecDeque;
 
-/// A page ends when it reaches either of these.
-const PAGE_DEFINITIONS: usize = 1024;
-const PAGE_BYTES: usize = 1 << 20;
 /// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
 const TIMEOUT_MS: u64 = 10_000;
 
@@ -119,8 +117,8 @@ impl Replication {
             ClusterFrame::Subscribe { after } if stream.stored.is_none() => {
                 // A cursor beyond the end is from before a restore.
                 let after = if after > cx.catalog.position() { 0 } else { after };
-                stream.stored =
-                    Some(Progress { asked: Some(send_page(cx, &mut self.sent_total, from, node, after)), answered: 0 });
+                let through = send_page(cx, &mut self.sent_total, from, stream, after);
+                stream.stored = Some(Progress { asked: Some(through), answered: 0 });
             }
             ClusterFrame::Page { definitions, through, is_last } => {
                 self.received_total += definitions.len() as u64;
@@ -153,9 +151,10 @@ impl Replication {
             if stream.relaying.take_if(|position| everywhere >= Some(*position)).is_some() {
                 send(cx, session, ClusterFrame::Relayed);
             }
-            let Some(stored) = &mut stream.stored else { continue };
+            let Some(mut stored) = stream.stored else { continue };
             if stored.asked.is_none() && stored.answered < cx.catalog.position() {
-                stored.asked = Some(send_page(cx, &mut self.sent_total, session, stream.peer.node, stored.answered));
+                stored.asked = Some(send_page(cx, &mut self.sent_total, session, stream, stored.answered));
+                stream.stored = Some(stored);
             }
             let is_needed = !self.waiters.is_empty() && stream.relayed.answered < stored.answered;
             if is_needed && stream.relayed.asked.is_none() && is_relay(cx, session) {
@@ -163,13 +162,15 @@ impl Replication {
                 send(cx, session, ClusterFrame::Relay);
             }
         }
-        let has_stream = |node: &BrokerId| self.streams.values().any(|stream| stream.peer.node == *node);
+        let has_caught_up_with =
+            |node: &BrokerId| self.streams.values().any(|stream| stream.peer.node == *node && stream.has_caught_up);
         if is_in_force
             && cx.members.is_complete == cx.network.cluster.is_some()
-            && cx.members.others.keys().all(has_stream)
+            && cx.members.others.keys().all(has_caught_up_with)
         {
             let wall_ms = cx.wall_ms();
-            cx.catalog.forget_tombstones(&mut cx.storage, wall_ms, everywhere.unwrap_or(u64::MAX));
+            let is_alone = cx.members.others.is_empty();
+            cx.catalog.forget_tombstones(&mut cx.storage, wall_ms, everywhere.unwrap_or(u64::MAX), is_alone);
         }
         self.release(cx, is_in_force && !is_connecting)
     }
@@ -201,7 +202,7 @@ impl Replication {
 
 pub(super) fn merge(cx: &mut Context, from: BrokerId, definitions: Vec<Definition>) {
     let wall_ms = cx.wall_ms();
-    definitions.into_iter().for_each(|new| cx.catalog.merge(&mut cx.storage, wall_ms, new, Some(from)));
+    cx.catalog.merge_page(&mut cx.storage, wall_ms, from, definitions);
 }
 
 /// Returns whether the path to a third node leads over this session.
@@ -210,18 +211,12 @@ fn is_relay(cx: &Context, session: SessionRef) -> bool {
 }
 
 /// Returns the position at which the page ends. It leaves when durable, so that no position is ever used twice.
-fn send_page(cx: &mut Context, total: &mut u64, session: SessionRef, peer: BrokerId, after: u64) -> u64 {
-    let (mut definitions, mut through, mut bytes) = (Vec::new(), after, 0);
-    for (position, definition) in cx.catalog.changes(after, peer).take(PAGE_DEFINITIONS) {
-        through = position;
-        bytes += definition.map_or(0, |definition| definition.encode().len());
-        definitions.extend(definition.cloned());
-        if bytes >= PAGE_BYTES {
-            break;
-        }
-    }
+fn send_page(cx: &mut Context, total: &mut u64, session: SessionRef, stream: &Stream, after: u64) -> u64 {
+    // The peer may have been restored from a backup, and lack what it has sent in an earlier session.
+    let is_known = |position, source| source == stream.peer.node && position > stream.first;
+    let Page { definitions, through, is_last } = cx.catalog.page(after, &is_known);
+
     *total += definitions.len() as u64;
-    let page = ClusterFrame::Page { definitions, through, is_last: through == cx.catalog.position() };
-    cx.send_when_durable(session.shard, framed(session, page));
+    cx.send_when_durable(session.shard, framed(session, ClusterFrame::Page { definitions, through, is_last }));
     through
 }

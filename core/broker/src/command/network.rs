@@ -179,7 +179,8 @@ impl Stall {
     pub(crate) const BY_PEER: &str = "closed by the peer: ";
 
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the network.
-    pub(crate) const REFUSALS: [&str; 9] = [
+    pub(crate) const REFUSALS: [&str; 10] = [
+        "definition-conflict",
         "node-removed",
         "login-refused",
         "wrong-secret",

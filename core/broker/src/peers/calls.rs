@@ -27,7 +27,10 @@ impl Peers {
     pub(super) fn on_lifecycle_event(&mut self, cx: &mut Context, event: ServiceEvent) {
         self.wake();
         match event {
-            ServiceEvent::Started => self.import_bridges(cx),
+            ServiceEvent::Started => {
+                self.import_bridges(cx);
+                self.note_own_definitions(cx);
+            }
             ServiceEvent::Defined(Kind::Node, name) => self.on_node_defined(cx, &name),
             ServiceEvent::Defined(..) | ServiceEvent::MembersChanged(_) => {}
             ServiceEvent::Timer(_) => self.begin_survey(cx, Subject::Departure),

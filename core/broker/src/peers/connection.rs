@@ -1,5 +1,6 @@
 //! What the registry knows about one connection to another broker.
 
+use super::admission::Comparison;
 use super::dials::DialKey;
 use crate::mail::{Label, Opened, Session};
 use packhorse_lane::wire::{CATALOG_VERSION, Hello, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms};
@@ -12,6 +13,8 @@ pub(super) enum Stage {
     AwaitingToken,
     /// Another incarnation of the peer is connected, and has been pinged.
     Contested,
+    /// This broker reads the peer's definitions before it joins.
+    Comparing,
     /// This token was sent.
     Welcomed(u64),
     AwaitingReady,
@@ -40,6 +43,7 @@ pub(super) struct Connection {
     pub(super) terms: Option<Terms>,
     pub(super) hello: Option<Box<Hello>>,
     pub(super) peer_token: Option<u64>,
+    pub(super) comparison: Comparison,
 }
 
 impl Connection {

@@ -10,6 +10,8 @@ use packhorse_store::MetaKind;
 pub(super) const REMOVED: &str = "removed";
 /// Another node has stored the removal.
 pub(super) const FORGOTTEN: &str = "forgotten";
+/// The broker has served on its own, and no node has accepted it since. `shell/sql` reads this key too.
+pub(super) const ALONE: &str = "alone";
 /// Another node has refused this data directory as a copy.
 pub(super) const COPY: &str = "copy";
 /// A short hash of the last secret that another node accepted.

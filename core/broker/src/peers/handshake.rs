@@ -5,6 +5,7 @@ use super::connection::{Connection, Stage};
 use super::dials::DialKey;
 use super::records::KnownPeer;
 use super::{Peers, bridges, facts, hex};
+use crate::catalog::Page;
 use crate::command::Stall;
 use crate::context::Context;
 use crate::io::Level;
@@ -27,7 +28,7 @@ const MAX_COPIES: usize = 64;
 pub(super) const MAX_PEERS: usize = 4096;
 
 /// Sends a frame once this run's incarnation, and all else so far, is durable.
-fn send(cx: &mut Context, session: SessionRef, control: Control) {
+pub(super) fn send(cx: &mut Context, session: SessionRef, control: Control) {
     cx.send_when_durable(session.shard, session.frame(&Frame::Control(control)));
 }
 
@@ -65,6 +66,7 @@ impl Peers {
             terms,
             hello: None,
             peer_token: None,
+            comparison: Default::default(),
         };
         self.connections.insert(session, connection);
         if is_dropped {
@@ -126,6 +128,13 @@ impl Peers {
             Control::Cluster(frame) if connection.opened.member.is_some() && connection.is_accepted() => {
                 return cx.outbox.post(ClusterMail::Frame(session, *frame).into());
             }
+            Control::Compare { after } if connection.opened.member.is_some() && connection.hello.is_some() => {
+                return connection.comparison.on_request(after);
+            }
+            Control::Definitions { definitions, through, is_last } if connection.stage == Stage::Comparing => {
+                self.on_definitions(cx, session, Page { definitions, through, is_last })
+            }
+            Control::NothingToCompare if connection.stage == Stage::Comparing => self.on_new_node(cx, session),
             Control::Ping => return cx.outbox.send(session.shard, session.frame(&Frame::Control(Control::Pong))),
             Control::Pong if connection.is_accepted() => return self.refuse_copies(cx, session),
             _ => Err(protocol_error("received an unexpected handshake frame")),
@@ -203,9 +212,15 @@ impl Peers {
         }
     }
 
-    fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+    pub(super) fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
         let new = &self.connections[&session];
         let known_token = self.verify(cx, new)?;
+        if self.must_compare(cx, new) {
+            self.set_stage(session, Stage::Comparing, Some(cx.now.mono_ms() + HANDSHAKE_MS));
+            self.begin_comparison(cx, session);
+            return Ok(());
+        }
+
         let key = self.token_key.get_or_insert_with(|| Seed(cx.random(), cx.random()));
         let token = known_token.unwrap_or_else(|| key.hash_one(new.peer()));
         self.set_stage(session, Stage::Welcomed(token), Some(cx.now.mono_ms() + HANDSHAKE_MS));
@@ -273,6 +288,9 @@ impl Peers {
             known.address = connection.advertised_address().or(known.address.filter(|_| session.is_circuit()));
         }
         self.supersede(cx, session)?;
+        if accepted.label.bridge.is_none() {
+            self.admit(cx, session, peer);
+        }
         cx.storage.set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
         self.known.insert(peer, known);
         self.set_stage(session, Stage::AwaitingReady, Some(cx.now.mono_ms() + HANDSHAKE_MS));

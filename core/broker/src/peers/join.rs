@@ -25,6 +25,8 @@ const OWN_SEED_ATTEMPTS: u32 = 5;
 pub(super) struct Join {
     /// The cluster's name, and whether this node has joined it.
     pub(super) stored: Option<(String, bool)>,
+    /// This is the broker's first run with that name.
+    pub(super) is_first_run: bool,
     /// The name and the seeds that `state` is for.
     settings: Option<(String, Vec<HostPort>)>,
     /// In monotonic milliseconds.
@@ -98,6 +100,7 @@ impl Peers {
 
     fn advance_join(&mut self, cx: &mut Context, cluster: &Cluster) -> (Routing, Standing) {
         let stored = self.join.stored.as_ref().filter(|(name, _)| *name == cluster.name).map(|(_, joined)| *joined);
+        self.join.is_first_run |= stored.is_none();
         // Without a record, known members are those of a version that kept none.
         let has_joined = stored.unwrap_or_else(|| self.known_members(cluster).next().is_some());
         let old = self.join.settings.replace((cluster.name.clone(), cluster.seeds.clone()));
@@ -130,7 +133,9 @@ impl Peers {
             && self.standings().all(|standing| standing == Standing::SeedsAnswered)
             && reported.all(|member| member.broker == cx.storage.broker_id() || self.has_heard(member.broker));
         let is_founder = seeds.first().is_none_or(|seed| *seed == Own) && all_seeds_are(&[Own, Answered, Unreachable]);
-        if has_joined || is_founder || all_are_new || self.standings().any(|standing| standing == Standing::Joined) {
+        // A broker that stays out because of conflicts goes on serving its own subscriptions.
+        let serves_alone = is_founder || !self.join_conflicts.is_empty();
+        if has_joined || serves_alone || all_are_new || self.standings().any(|standing| standing == Standing::Joined) {
             let is_in_database = |node| cx.network.other_nodes.iter().any(|other| other.broker == node);
             let is_relayed = |node| cx.members.awaiting_circuit().any(|other| other == node);
             let is_awaited = |node| !is_in_database(node) && (self.may_answer(node) || is_relayed(node));
@@ -144,6 +149,22 @@ impl Peers {
             if is_late { Routing::Refused } else { Routing::Deferred },
             if all_seeds_are(&[Own, Answered]) { Standing::SeedsAnswered } else { Standing::Searching },
         )
+    }
+
+    /// Returns whether this node has ever been accepted by another node of the cluster.
+    pub(super) fn has_met(&self, cluster: &Cluster) -> bool {
+        let has_joined = self.join.stored.as_ref().is_some_and(|(name, joined)| *name == cluster.name && *joined);
+        has_joined || self.known_members(cluster).next().is_some()
+    }
+
+    /// Returns whether the settings make this node the one that others join.
+    pub(super) fn is_first_seed(&self, cluster: &Cluster) -> bool {
+        cluster.seeds.first().is_none_or(|seed| self.seed_state(cluster, seed) == SeedState::Own)
+    }
+
+    /// Returns whether this node routes topic messages in its cluster.
+    pub(super) fn is_routing(&self) -> bool {
+        self.join.settings.is_some() && self.join.state.0 == Routing::Open
     }
 
     fn standings(&self) -> impl Iterator<Item = Standing> {

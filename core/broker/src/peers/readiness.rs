@@ -2,7 +2,7 @@
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
-use super::{Peers, facts};
+use super::{Peers, admission, facts};
 use crate::command::{Alarm, NetworkReply, Refusal, RefusalKind, Reply, Stall};
 use crate::context::Context;
 use crate::mail::{Body, Closure};
@@ -114,6 +114,10 @@ impl Peers {
         let (code, detail) = match self.closure(cx) {
             Some(closure) => return Err(closure.refusal()),
             None if self.draining => ("draining", "this node is draining or drained; connect to another node"),
+            None if !self.join_conflicts.is_empty() => (
+                admission::CONFLICT,
+                "this broker's definitions keep it out of its cluster; `packhorse status` lists them",
+            ),
             None if self.has_wrong_secret(cx) => ("wrong-secret", "the other nodes refuse this node's cluster.secret"),
             None => return self.check_joined(),
         };

@@ -183,6 +183,7 @@ impl Peers {
         let refusal = self.refusal.clone().filter(|(_, at_ms)| cx.now.mono_ms() < at_ms + REFUSAL_ALARM_MS);
         let refusal = refusal.map(|(text, _)| Alarm { code: "peer-refused", text });
         self.closure_alarm()
+            .or_else(|| self.conflict_alarm())
             .or_else(|| self.join_alarm(cx))
             .into_iter()
             .chain(bridges)

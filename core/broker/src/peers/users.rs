@@ -4,7 +4,7 @@
 //! file should hold. The file's revision tells whether that was written, so a file that is behind never looks edited.
 
 mod fields;
-mod records;
+pub(super) mod records;
 
 use super::commands::{reply_when_durable, reply_when_replicated};
 use crate::catalog::{Change, change_of};

@@ -1,8 +1,10 @@
 //! Bridges and clusters between whole brokers. The fault scenarios are in the simulator.
 
+mod admission;
 mod bridges;
 mod catalog;
 mod cluster;
+mod deletion;
 mod exchanges;
 mod fairness;
 mod homes;
@@ -13,6 +15,7 @@ mod matching;
 mod plain;
 mod propagation;
 mod replies;
+mod revocation;
 mod services;
 mod stranded;
 mod times;

@@ -136,3 +136,32 @@ fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
     assert_eq!(receive(&b, "t", "s", "2"), "1\n2\n");
     until("the end of all alarms", || !b.done(&["status"]).contains("ALARM"));
 }
+
+#[test]
+fn a_migrated_broker_stays_out_while_its_definitions_conflict() {
+    let Some(site) = Site::new() else { return };
+    let readiness = |node: &Broker| crate::common::get(&format!("http://{}", node.http()), "/readyz")["code"].clone();
+    let a = start(&site, "a");
+    a.done(&["queue", "create", "limited", "--max-messages", "4", "--full", "drop-oldest"]);
+    a.done(&["send", "full", "x", "--count", "50"]);
+
+    let single = Broker::start(site.dir.path(), &[]);
+    single.done(&["queue", "create", "full", "--max-messages", "4", "--full", "drop-oldest"]);
+    single.done(&["send", "limited", "x", "--count", "50"]);
+    stop(single);
+    let mut migrate = packhorse();
+    migrate.args(["store", "migrate", "--from", "data", "--to", &site.server.url(), "--node", "b"]);
+    assert!(migrate.current_dir(&site.dir).output().unwrap().status.success());
+
+    let b = start(&site, "b");
+    until("the outcome", || readiness(&b) == "definition-conflict" || b.queue("limited")["depth"] != 50);
+    assert_eq!([&a.queue("full")["depth"], &b.queue("limited")["depth"]], [50, 50]);
+    assert!(b.done(&["cluster", "status"]).contains("queue \"limited\" has other settings"));
+
+    b.done(&["queue", "delete", "full"]);
+    b.done(&["queue", "move", "limited", "own"]);
+    b.done(&["queue", "delete", "limited"]);
+    until("the join", || a.run(&["queue", "show", "own"]).status.success() && readiness(&b).is_null());
+    assert_eq!([&a.queue("full")["depth"], &b.queue("own")["depth"]], [50, 50]);
+    assert!(a.run(&["queue", "show", "limited"]).status.success());
+}

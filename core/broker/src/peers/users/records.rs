@@ -4,9 +4,9 @@
 //! *amendment* of one field of that account. So no change can undo a concurrent removal of anything else.
 
 use super::fields::{self, Fields, ID, PASSWORD};
-use crate::catalog::{Change, change_of};
+use crate::catalog::{Change, amendment_prefix, change_of};
 use crate::context::Context;
-use crate::mail::{Kind, stable_hash};
+use crate::mail::Kind;
 use bytes::Bytes;
 use packhorse_access::{User, Users};
 use packhorse_lane::wire::{Definition, Wire};
@@ -15,9 +15,9 @@ use packhorse_model::{BrokerId, SortedSet};
 /// Exists once the cluster requires a login, and is never removed. The value is [`Users::secret`].
 pub(super) const LOGIN: &str = ":login";
 /// Has a value of each node that came with users of its own.
-pub(super) const IMPORTERS: &str = ":importers";
+pub(in crate::peers) const IMPORTERS: &str = ":importers";
 
-pub(super) fn accounts(cx: &Context) -> impl Iterator<Item = &Definition> {
+pub(in crate::peers) fn accounts(cx: &Context) -> impl Iterator<Item = &Definition> {
     cx.catalog.list(Kind::User, "").filter(|record| !record.name.contains(':'))
 }
 
@@ -26,24 +26,45 @@ fn account(record: &Definition, source: BrokerId) -> Option<&Bytes> {
     record.values.iter().find(|(node, _)| *node == source || change_of(record) != Change::Imported)?.1.as_ref()
 }
 
-fn prefix(name: &str, account: &[u8]) -> String {
-    format!("{name}:{:016x}:", stable_hash(account))
-}
-
 fn original(account: &[u8]) -> Fields {
     Vec::<(String, Bytes)>::decode(account).unwrap_or_default().into_iter().collect()
 }
 
 fn amended(cx: &Context, name: &str, account: &[u8]) -> Fields {
-    let (mut fields, prefix) = (original(account), prefix(name, account));
-    for record in cx.catalog.list(Kind::User, &prefix) {
-        let field = &record.name[prefix.len()..];
+    let prefix = amendment_prefix(name, account);
+    apply_amendments(cx, account, &prefix, cx.catalog.list(Kind::User, &prefix))
+}
+
+fn apply_amendments<'a>(
+    cx: &Context,
+    account: &[u8],
+    prefix: &str,
+    records: impl Iterator<Item = &'a Definition>,
+) -> Fields {
+    let mut fields = original(account);
+    for record in records {
+        let Some(field) = record.name.strip_prefix(prefix) else { continue };
         match cx.catalog.value_of(record).and_then(|value| Option::<Bytes>::decode(value).ok()?) {
-            Some(value) => fields.insert(field.into(), value),
-            None => fields.remove(field),
+            Some(value) if !cx.catalog.is_revoked_token(record) => fields.insert(field.into(), value),
+            _ => fields.remove(field),
         };
     }
     fields
+}
+
+/// Returns whether two accounts of a user give the same access. `records` include the amendments of `theirs`.
+pub(in crate::peers) fn is_equivalent<'a>(
+    cx: &Context,
+    name: &str,
+    own: &[u8],
+    theirs: &[u8],
+    records: impl Iterator<Item = &'a Definition>,
+) -> bool {
+    let mut own = amended(cx, name, own);
+    let mut theirs = apply_amendments(cx, theirs, &amendment_prefix(name, theirs), records);
+    own.remove(ID);
+    theirs.remove(ID);
+    own == theirs
 }
 
 /// Returns the users, unless the cluster is open.
@@ -78,7 +99,7 @@ pub(super) fn amend(cx: &mut Context, source: BrokerId, name: &str, edited: &Fie
         if is_same_person || value.is_none() || !fields::is_credential(field) {
             // A tombstone can be forgotten, so it must not be what hides a field of the account.
             let stored = (value.is_some() || other.contains_key(field)).then(|| value.encode());
-            cx.define(Kind::User, &(prefix(name, &account) + field), stored, Change::Explicit);
+            cx.define(Kind::User, &(amendment_prefix(name, &account) + field), stored, Change::Explicit);
         }
     }
 }

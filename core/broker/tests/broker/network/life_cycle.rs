@@ -11,7 +11,7 @@ fn join(mesh: &mut Mesh, nodes: &[usize]) {
     mesh.pass(1_000);
 }
 
-fn readiness(mesh: &mut Mesh, node: usize) -> &'static str {
+pub(super) fn readiness(mesh: &mut Mesh, node: usize) -> &'static str {
     mesh.ask(node, NetworkCommand::CheckReady).err().unwrap_or("ready")
 }
 
@@ -162,7 +162,7 @@ fn bridges_of_one_name_from_before_the_catalog_keep_running_on_their_nodes() {
 }
 
 /// Does the shell's part, and returns the new content of the users file.
-fn exchange(mesh: &mut Mesh, node: usize, file: Option<&StoredUsers>) -> StoredUsers {
+pub(super) fn exchange(mesh: &mut Mesh, node: usize, file: Option<&StoredUsers>) -> StoredUsers {
     let reply = mesh.ask(node, NetworkCommand::Users(UserCommand::Exchange(file.cloned().map(Box::new))));
     mesh[node].command(0, packhorse_broker::Command::Network(NetworkCommand::Users(UserCommand::Watch)));
     mesh.pass(1_000);

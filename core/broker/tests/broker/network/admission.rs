@@ -1,0 +1,138 @@
+//! A broker that has served on its own joins a cluster only if their definitions agree.
+
+use super::life_cycle::readiness;
+use super::{A, B, C, unsubscribe_at};
+use crate::address_settings::{change, declaration};
+use crate::amqp091::client::Rabbit;
+use crate::topics::{GLOBAL, Sub, TOPIC, URGENT};
+use crate::world::{Mesh, address, meshes};
+
+const LIMIT: &str = "max_messages=4 full=drop-oldest";
+
+fn join(mesh: &mut Mesh, node: usize) {
+    mesh.join(node, "main", "secret");
+    mesh.pass(15_000);
+}
+
+/// Runs a test on a cluster of A and B. C is not in it yet.
+fn clusters(test: impl Fn(&mut Mesh)) {
+    meshes(3, |mesh| {
+        [A, B].into_iter().for_each(|node| join(mesh, node));
+        test(mesh);
+    });
+}
+
+fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
+    let mut client = Rabbit::connect(&mut mesh[node]);
+    client.write(&mut mesh[node], commands);
+    mesh.pass(1_000);
+    client.exchange(&mut mesh[node], "")
+}
+
+#[track_caller]
+fn assert_stays_out(mesh: &mut Mesh, conflict: &str) {
+    assert_eq!([A, B, C].map(|node| readiness(mesh, node)), ["ready", "ready", "definition-conflict"]);
+    assert!(mesh[C].alarms().contains(&"definition-conflict") && mesh[C].logged(conflict));
+
+    let stall = mesh.cluster(C).peers.remove(0).stall.unwrap();
+    assert!(stall.text.contains(conflict), "{}", stall.text);
+    assert_eq!(mesh.cluster(A).peers.len(), 1, "the cluster does not count it as a node that is down");
+}
+
+#[track_caller]
+fn assert_joins(mesh: &mut Mesh) {
+    mesh.pass(40_000);
+    assert_eq!((readiness(mesh, C), mesh[C].alarms()), ("ready", vec![]));
+    assert_eq!(mesh.cluster(B).peers.len(), 2);
+}
+
+#[test]
+fn another_selector_keeps_a_broker_out_and_its_unsubscription_does_not_reach_the_cluster() {
+    clusters(|mesh| {
+        GLOBAL.take_at(mesh, A, "x");
+        mesh[A].fill(TOPIC, 0..2);
+        let own = Sub { selector: Some("JMSPriority < 9"), ..GLOBAL };
+        own.take(&mut mesh[C], "x");
+        mesh[C].fill(TOPIC, 2..5);
+
+        join(mesh, C);
+        assert_eq!(mesh.depths("t::s"), [2, 0, 3]);
+        assert_stays_out(mesh, "subscription \"s\"");
+        mesh[C].fill(TOPIC, [5]);
+        assert_eq!(own.take_at(mesh, C, "x"), [2, 3, 4, 5]);
+
+        let c = mesh[C].client("remover");
+        assert_eq!(unsubscribe_at(mesh, C, c, GLOBAL.name), "");
+        assert_joins(mesh);
+        assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0, 1]);
+    });
+}
+
+#[test]
+fn a_lower_limit_on_either_side_keeps_a_broker_out_until_the_settings_agree() {
+    for (limited, full) in [(A, C), (C, A)] {
+        clusters(|mesh| {
+            mesh.execute(limited, declaration("q", LIMIT));
+            super::send(mesh, full, "q", (0..50).map(crate::world::Msg::new));
+
+            join(mesh, C);
+            assert_eq!(mesh.depths("q")[full], 50);
+            mesh.crash(C);
+            mesh.pass(15_000);
+            assert_stays_out(mesh, "queue \"q\"");
+
+            mesh.execute(limited, change("q", "max_messages full"));
+            assert_joins(mesh);
+            assert_eq!(mesh.consume(B, "q", 1_000).len(), 50);
+        });
+    }
+}
+
+#[test]
+fn the_only_node_of_a_cluster_is_compared_like_a_single_broker() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", LIMIT));
+        mesh.options[C] = mesh.options[A].clone();
+        let cluster = mesh.options[C].network.cluster.as_mut().unwrap();
+        (cluster.seeds, cluster.advertise) = (Vec::new(), Some(address(C)));
+        mesh.configure(C);
+        mesh[C].fill("q", 0..50);
+
+        join(mesh, C);
+        assert_eq!(mesh.depths("q"), [0, 0, 50]);
+        assert_stays_out(mesh, "queue \"q\"");
+    });
+}
+
+#[test]
+fn a_declaration_that_would_delete_the_other_sides_queue_keeps_a_broker_out() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q; send - q x; exchange e fanout");
+        run(mesh, C, "queue q +auto-delete; exchange e direct");
+
+        join(mesh, C);
+        assert_stays_out(mesh, "queue declaration \"q\"");
+        assert_stays_out(mesh, "exchange \"e\"");
+    });
+}
+
+#[test]
+fn what_one_side_has_deleted_earlier_stays_for_the_other() {
+    clusters(|mesh| {
+        run(mesh, A, "queue theirs; bind amq.direct theirs theirs");
+        run(mesh, C, "queue own; bind amq.direct own own; queue theirs; bind amq.direct theirs theirs; delete theirs");
+        run(mesh, A, "queue own; bind amq.direct own own; delete own");
+        GLOBAL.take(&mut mesh[C], "x");
+        mesh[C].fill(TOPIC, 0..3);
+        mesh.pass(1_000);
+        Sub { selector: URGENT, ..GLOBAL }.take_at(mesh, A, "x");
+        let c = mesh[A].client("remover");
+        unsubscribe_at(mesh, A, c, GLOBAL.name);
+
+        join(mesh, C);
+        assert_joins(mesh);
+
+        assert_eq!(GLOBAL.take_at(mesh, B, "x"), [0, 1, 2]);
+        assert_eq!(run(mesh, B, "send amq.direct own x +mandatory; send amq.direct theirs y +mandatory"), "");
+    });
+}
