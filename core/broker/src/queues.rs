@@ -424,6 +424,12 @@ impl QueueSet {
         }
     }
 
+    pub(crate) fn recover_commit_time(&mut self, cx: &mut Context, meta: &Meta) {
+        if let Some(id) = meta.key.first_chunk().copied().map(u64::from_be_bytes) {
+            self.driver.change(cx, QueueId(id), |queue, turn, _| queue.recover_commit_time(meta, turn));
+        }
+    }
+
     /// Begins a purge, which ends with `CommandStep::Purged`.
     pub(crate) fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
         self.driver.apply_to(cx, id, Input::Purge { token: command });

@@ -388,6 +388,7 @@ impl Recovery {
                     Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
                     Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
                     Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
+                    Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, &meta),
                     Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
                     Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
@@ -396,6 +397,9 @@ impl Recovery {
                     Some(MetaKind::Catalog) => {
                         if let Some((kind, name, value)) = cx.catalog.recover(&meta, cx.shard() == REGISTRY) {
                             topology.apply_route(kind, &name, value.as_deref());
+                            if kind == crate::mail::Kind::DeclaredQueue {
+                                topology.on_redeclared(cx, &name);
+                            }
                         }
                     }
                     Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),

@@ -88,6 +88,15 @@ impl Head {
         self.flags = self.flags.with(HeadFlags::PRIORITY_SAID);
     }
 
+    /// Puts the message on one of the two levels of a quorum queue: the default up to priority 4, and else the highest.
+    pub fn reduce_to_two_levels(&mut self) {
+        if self.level() > DEFAULT_LEVEL {
+            self.priority = self.priority.max(LEVELS - 1);
+        } else {
+            self.ignore_priority();
+        }
+    }
+
     /// Returns the priority that consumers see.
     #[inline]
     pub fn shown_priority(&self) -> u8 {

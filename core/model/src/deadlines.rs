@@ -33,6 +33,20 @@ impl Head {
         };
     }
 
+    /// Returns whether the message has a time to live, and no fixed time of expiry.
+    #[inline]
+    pub fn has_relative_ttl(&self) -> bool {
+        self.ttl_ms != 0 && !self.flags.has(HeadFlags::ABSOLUTE_EXPIRY)
+    }
+
+    /// Makes the time to live count from `start_ms`, if that is after the arrival. The arrival time stays, because
+    /// generated message ids contain it.
+    pub fn restart_ttl(&mut self, start_ms: u64) {
+        if let Some(at_ms) = self.expires_ms() {
+            self.expire_at(at_ms.saturating_add(start_ms.saturating_sub(self.arrived_ms)));
+        }
+    }
+
     /// Delays a message that has just arrived, by at most [`MAX_DURATION_MS`]. Its expiry time stays.
     pub fn delay_by(&mut self, delay_ms: u64) {
         if delay_ms == 0 {

@@ -40,7 +40,7 @@ pub use pattern::{Pattern, PatternError};
 #[cfg(feature = "planted")]
 pub use planted::choose as choose_planted;
 pub use planted::{Planted, planted};
-pub use policy::{AddressRule, Policy, PolicyPatch, PolicySetting, SettingKind};
+pub use policy::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueType, SettingKind};
 pub use producer::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId};
 pub use recent::Recent;
 pub use settings::{OnFull, QueueLimits, QueueSettings};

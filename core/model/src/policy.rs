@@ -13,6 +13,15 @@ use alloc::vec::Vec;
 /// Without a maximum, the redelivery delay grows to this multiple of the first delay.
 const DEFAULT_MAX_BACKOFF_FACTOR: u64 = 10;
 
+/// The type that a declaration of AMQP 0-9-1 has given a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueType {
+    /// RabbitMQ's default.
+    Classic,
+    /// It persists every message, and counts every delivery that ends without an acknowledgement.
+    Quorum,
+}
+
 /// The broker's defaults, overridden by matching [`AddressRule`]s and then by a queue's own settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -55,6 +64,8 @@ pub struct Policy {
     pub max_priority: u32,
     /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its limits.
     pub limit_ready_only: bool,
+    /// Follows from the queue's declaration, and is no setting.
+    pub queue_type: Option<QueueType>,
 }
 
 impl Default for Policy {
@@ -79,6 +90,7 @@ impl Default for Policy {
             max_ttl_ms: 0,
             max_priority: 0,
             limit_ready_only: false,
+            queue_type: None,
         }
     }
 }

@@ -3,6 +3,10 @@
 //! Must not know: why an entry changes. Credit is a total (see [`crate::Input::Credit`]); the sum of all credit is kept here and changes
 //! where a consumer's credit changes, in one function.
 
+mod demand;
+
+pub(crate) use demand::{Demand, MAX_BLOCKED_CREDIT};
+
 use crate::exclusions::Exclusions;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
@@ -29,6 +33,10 @@ pub(crate) struct Consumer {
     /// Deliveries it may have been given in all, and those it was given.
     limit: u64,
     given: u64,
+    /// Credit that its link passes on as soon as the present credit is used.
+    further: u32,
+    /// Credit that its link passes on when it can send again.
+    blocked: u32,
     /// What it holds.
     pub(crate) chain: Chain,
     /// Whether it stands in the ring.
@@ -64,6 +72,8 @@ pub(crate) struct Consumers {
     /// Consumers that are gone but may still be in the ring. They are removed together, in one pass over the ring.
     departed: Vec<u32>,
     credit: u64,
+    /// The sum of the credit that links have not passed on yet.
+    promised: u64,
     /// The part of `credit` that belongs to consumers with `refuses_all`.
     refusing_credit: u64,
     /// How many have `refused_below`.
@@ -79,6 +89,7 @@ impl Empty for Consumers {
         leaving: VecDeque::new(),
         departed: Vec::new(),
         credit: 0,
+        promised: 0,
         refusing_credit: 0,
         with_refusals: 0,
         guests: None,
@@ -128,7 +139,9 @@ impl Consumers {
     fn change(&mut self, index: u32, change: impl FnOnce(&mut Consumer)) {
         let consumer = &mut self.all[index as usize];
         let before = consumer.credit();
+        self.promised -= consumer.promised();
         change(consumer);
+        self.promised += consumer.promised();
         let after = consumer.credit();
         self.credit = self.credit - before + after;
         if consumer.refuses_all {
@@ -142,7 +155,10 @@ impl Consumers {
 
     pub(crate) fn set_limit(&mut self, id: ConsumerId, limit: u64) {
         if let Some(index) = self.index(id) {
-            self.change(index, |c| c.limit = limit);
+            self.change(index, |consumer| {
+                consumer.limit = limit;
+                consumer.further = 0;
+            });
         }
     }
 

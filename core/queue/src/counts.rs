@@ -2,6 +2,7 @@
 //!
 //! Must not know: who caused a change.
 
+mod headers;
 mod packed;
 
 pub(crate) use packed::PackedCounts;
@@ -9,6 +10,7 @@ pub(crate) use packed::PackedCounts;
 use crate::entry::{Reason, Record, State, Transition};
 use crate::footprint::Lazy;
 use crate::latency::Latency;
+use headers::HeaderSizes;
 use packhorse_model::{Planted, planted};
 
 const REASONS: usize = Reason::Expired as usize + 1;
@@ -69,8 +71,14 @@ pub(crate) struct Counts {
     bytes: u64,
     /// Of the staged ones.
     staged_bytes: u64,
-    /// The part of `bytes` that consumers hold.
-    acquired_bytes: u64,
+    /// The part of `bytes` that is neither ready nor scheduled.
+    held_bytes: u64,
+    /// The part of `bytes` that is scheduled. It is an estimate for pages from before this start.
+    scheduled_bytes: u64,
+    /// The staged entries that will be scheduled, not ready, after their flush.
+    pub(crate) unflushed_delayed: u64,
+    /// Only for a queue that limits its bodies.
+    pub(crate) headers: HeaderSizes,
     enqueued: u64,
     recovered: u64,
     /// Entries that have left the depth, by [`Reason`].
@@ -90,7 +98,10 @@ impl Counts {
         states: [0; State::ALL.len()],
         bytes: 0,
         staged_bytes: 0,
-        acquired_bytes: 0,
+        held_bytes: 0,
+        scheduled_bytes: 0,
+        unflushed_delayed: 0,
+        headers: HeaderSizes::EMPTY,
         enqueued: 0,
         recovered: 0,
         gone: [0; REASONS],
@@ -108,7 +119,10 @@ impl Counts {
             states: _,
             bytes: _,
             staged_bytes: _,
-            acquired_bytes: _,
+            held_bytes: _,
+            scheduled_bytes: _,
+            unflushed_delayed: _,
+            headers: _,
             enqueued,
             recovered,
             gone,
@@ -142,9 +156,26 @@ impl Counts {
     }
 
     /// Paged entries turn out to be in another state.
-    pub(crate) fn shift(&mut self, from: State, to: State, count: u64) {
+    pub(crate) fn shift(&mut self, from: State, to: State, count: u64, bytes: u64) {
         self.states[from as usize] -= count;
+        self.move_bytes(from, to, bytes);
         self.states[to as usize] += count;
+    }
+
+    /// Follows entries that were just taken out of the count of `from`.
+    #[inline]
+    fn move_bytes(&mut self, from: State, to: State, bytes: u64) {
+        match from {
+            State::Staged | State::Available | State::Gone => {}
+            State::Scheduled if self.of(State::Scheduled) == 0 => self.scheduled_bytes = 0,
+            State::Scheduled => self.scheduled_bytes = self.scheduled_bytes.saturating_sub(bytes),
+            State::Acquired | State::Removing | State::Moving | State::Damaged => self.held_bytes -= bytes,
+        }
+        match to {
+            State::Staged | State::Available | State::Gone => {}
+            State::Scheduled => self.scheduled_bytes += bytes,
+            State::Acquired | State::Removing | State::Moving | State::Damaged => self.held_bytes += bytes,
+        }
     }
 
     /// Paged, ready entries were removed from the store by something else.
@@ -159,12 +190,7 @@ impl Counts {
     pub(crate) fn changed(&mut self, transition: &Transition, length: u64, deliveries: u32) {
         let from = transition.from as usize;
         self.states[from] = self.states[from].checked_sub(1).expect("an entry leaves a state that it was in");
-        if transition.from == State::Acquired {
-            self.acquired_bytes -= length;
-        }
-        if transition.to == State::Acquired {
-            self.acquired_bytes += length;
-        }
+        self.move_bytes(transition.from, transition.to, length);
         if transition.from == State::Staged {
             self.staged_bytes -= length;
             if transition.to.in_depth() {
@@ -196,14 +222,12 @@ impl Counts {
         (self.states.iter().sum(), self.bytes + self.staged_bytes)
     }
 
-    /// The bytes of the entries that are visible, and that no consumer holds.
-    pub(crate) fn waiting_bytes(&self) -> u64 {
-        self.bytes - self.acquired_bytes
+    pub(crate) fn ready_bytes(&self) -> u64 {
+        (self.bytes - self.held_bytes).saturating_sub(self.scheduled_bytes)
     }
 
-    /// As [`Counts::live`], without the entries that consumers hold.
-    pub(crate) fn unacquired(&self) -> (u64, u64) {
-        (self.live().0 - self.of(State::Acquired), self.waiting_bytes() + self.staged_bytes)
+    pub(crate) fn staged_bytes(&self) -> u64 {
+        self.staged_bytes
     }
 
     /// Entries in depth.

@@ -20,7 +20,7 @@ use core::num::NonZeroU64;
 use core::ops::{Deref, DerefMut};
 use packhorse_model::{
     Content, EntryKey, Head, HeadFlags, Origin, Overlay, Planted, Policy, QueueId, QueueKind, QueueName, QueueSettings,
-    Sequence, SortedSet, planted,
+    QueueType, Sequence, SortedSet, planted,
 };
 use packhorse_store::{Batch, Load, Loaded, Op, OriginRun, RESERVE, RecoveredEntry, Runs, Stored, Summary, Ticket};
 
@@ -60,6 +60,11 @@ struct Rare {
 impl Empty for Rare {
     const EMPTY: &'static Rare =
         &Rare { held: VecDeque::new(), damaged: SortedSet::new(), discards: Discards::NONE, origins: Runs::new() };
+}
+
+/// Estimates the length of a page's delayed entries.
+fn delayed_bytes(page: &Summary) -> u64 {
+    page.bytes.div_ceil(page.count.max(1)) * page.delayed
 }
 
 /// A transition that has happened, with what the indexes need to follow it.
@@ -110,6 +115,8 @@ pub struct Entries {
     dead_letters: bool,
     /// It passes its messages on to subscriptions.
     fans_out: bool,
+    /// See [`Entries::set_peer_credit`].
+    peer_credit: u32,
     capacity: Capacity,
     levels: Lazy<Levels>,
     /// One bit for each level that exists.
@@ -160,6 +167,7 @@ impl Entries {
             policy: Arc::new(settings.into()),
             dead_letters: false,
             fans_out: false,
+            peer_credit: 0,
             capacity: Capacity::default(),
             levels: Lazy::default(),
             used: 0,
@@ -200,6 +208,31 @@ impl Entries {
         self.dead_letters
     }
 
+    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting it to 0.
+    pub fn set_peer_credit(&mut self, credit: u32) {
+        self.peer_credit = credit;
+    }
+
+    /// Returns what [`Entries::set_peer_credit`] has set.
+    pub fn peer_credit(&self) -> u32 {
+        self.peer_credit
+    }
+
+    /// Makes an arriving message persistent if the queue persists all of its messages.
+    #[inline]
+    pub fn apply_durability(&self, head: &mut Head) {
+        if self.policy.queue_type == Some(QueueType::Quorum) {
+            head.flags = head.flags.with(HeadFlags::PERSISTENT);
+        }
+    }
+
+    /// Returns whether a time to live counts from when the message becomes ready, as in RabbitMQ. Otherwise it counts
+    /// from the send, as in JMS, and also runs during a transaction or a flush.
+    #[inline]
+    pub(crate) fn ttl_starts_when_ready(&self, head: &Head) -> bool {
+        head.has_relative_ttl() && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
+    }
+
     /// Gives a newly published message the queue's delay and time to live, where it has none of its own.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
@@ -208,6 +241,8 @@ impl Entries {
             head.ignore_priority();
         } else if max_priority != 0 {
             head.scale_priority(max_priority);
+        } else if self.policy.queue_type == Some(QueueType::Quorum) {
+            head.reduce_to_two_levels();
         }
         if self.dead_letters {
             head.ttl_ms = 0;
@@ -538,6 +573,9 @@ impl Entries {
         }
         self.init_history(&mut slot, 0, 0, overlay);
         self.counts_mut().born(state, slot.packed.length());
+        if head.due_ms().is_some() && until.is_some() {
+            self.counts_mut().unflushed_delayed += 1;
+        }
         let level = self.level_mut(level);
         level.list.push(slot);
         if let Some(ticket) = until {
@@ -595,7 +633,7 @@ impl Entries {
     /// Counts the entries of a page from before this start.
     pub(crate) fn recover_summary(&mut self, page: &Summary) {
         self.counts_mut().recovered(page.count, page.bytes);
-        self.counts_mut().shift(State::Available, State::Scheduled, page.delayed);
+        self.counts_mut().shift(State::Available, State::Scheduled, page.delayed, delayed_bytes(page));
         self.next = self.next.max(page.last + 1);
     }
 
@@ -634,7 +672,13 @@ impl Entries {
     pub(crate) fn pop_staged(&mut self, level: u8, is_due: impl Fn(Ticket) -> bool) -> Option<Place> {
         let level = self.levels[usize::from(level)].as_mut()?;
         let (_, sequence) = level.staged.pop_front_if(|(ticket, _)| is_due(*ticket))?;
-        Some(level.list.find(sequence).expect("a staged entry is in its list"))
+        let place = level.list.find(sequence).expect("a staged entry is in its list");
+
+        if level.list.slot(place).packed.head().due_ms().is_some() {
+            let delayed = &mut self.counts_mut().unflushed_delayed;
+            *delayed = delayed.saturating_sub(1);
+        }
+        Some(place)
     }
 
     /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is durable.
@@ -794,7 +838,7 @@ impl Entries {
 
     /// Counts the entries of a page that the store does not have as discarded.
     pub(crate) fn on_missing(&mut self, page: &Summary) {
-        self.counts_mut().shift(State::Scheduled, State::Available, page.delayed);
+        self.counts_mut().shift(State::Scheduled, State::Available, page.delayed, delayed_bytes(page));
         self.counts_mut().lost(page.count, page.bytes);
         self.rare.discards.add(DiscardReason::Missing, page.count);
     }

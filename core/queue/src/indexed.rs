@@ -18,11 +18,11 @@ use crate::matching::{Contents, Matcher, Matching, Scan};
 use crate::options::ConsumerOptions;
 use crate::paging::{Pager, Paging};
 use crate::slot::{Flag, Slot};
-use crate::timers::{Backoff, Timer, TimerKind, Timers};
+use crate::timers::{Backoff, Commit, Timer, TimerKind, Timers};
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use packhorse_model::{Content, Head, Sequence};
-use packhorse_store::{Load, Loaded, RecoveredEntry, RecoveredPage, Ticket};
+use packhorse_store::{Load, Loaded, Meta, RecoveredEntry, RecoveredPage, Ticket};
 
 /// Most entries of one load.
 pub(crate) const LOAD_COUNT: u32 = 256;
@@ -269,6 +269,8 @@ impl IndexedEntries {
                 }
                 if change.owes_backoff {
                     self.back_off(level, place, turn);
+                } else if change.is_timed && change.from == State::Staged {
+                    self.start_first_timers(level, sequence, turn);
                 } else if change.is_timed {
                     self.start_timers(level, sequence, turn);
                 }
@@ -283,7 +285,7 @@ impl IndexedEntries {
     pub(crate) fn index_new(&mut self, &Slot { sequence, ref packed }: &Slot, turn: &mut Turn<'_>) {
         self.matching.on_ready(&self.entries, &self.consumers, packed.level(), sequence, packed.head().flags);
         if packed.is_timed() {
-            self.start_timers(packed.level(), sequence, turn);
+            self.start_first_timers(packed.level(), sequence, turn);
         }
     }
 
@@ -475,6 +477,42 @@ impl IndexedEntries {
         self.timers.watch_expiry(&mut self.entries, level, place, turn);
     }
 
+    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is waiting for it.
+    #[inline(never)]
+    fn start_first_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        let demand = self.consumers.max_demand().saturating_add(self.entries.peer_credit().into());
+        let is_awaited = self.entries.counts().of(State::Available) <= demand
+            && self.entries.runs_timers()
+            && self.entries.slot_at(level, sequence).is_some_and(|slot| {
+                let head = slot.packed.head();
+                head.due_ms().is_none() && self.entries.ttl_starts_when_ready(&head)
+            });
+
+        if is_awaited {
+            self.timers.defer_expiry(level, sequence);
+        } else {
+            self.start_timers(level, sequence, turn);
+        }
+    }
+
+    /// See [`Timers::start_deferred`].
+    pub(crate) fn start_deferred_expiry(&mut self, awaited: u64, work: &mut u32, turn: &Turn<'_>) -> bool {
+        !self.timers.has_deferred() || self.timers.start_deferred(&mut self.entries, awaited, work, turn)
+    }
+
+    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below `first_drawn`.
+    pub(crate) fn store_commit_time(&mut self, commit: Commit, first_drawn: Sequence, turn: &mut Turn<'_>) {
+        let floor = self.entries.lists().filter_map(List::floor).fold(first_drawn, Sequence::min);
+        self.timers.commits.store(self.entries.id(), commit, floor, turn.batch);
+    }
+
+    /// Restores a keyed value of the kind `CommitTime`, after all entries.
+    pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
+        if let Some(commit) = Commit::decode(meta) {
+            self.timers.recover_commit(&mut self.entries, commit, turn);
+        }
+    }
+
     fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
         self.entries.slot_mut(level, place).packed.set_delayed(true);
         self.transition_or_panic(level, place, Event::Delay, turn);
@@ -647,7 +685,9 @@ impl IndexedEntries {
         self.entries.release_memory(is_empty);
         self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.exclusions.release_if(|exclusions| exclusions.is_empty());
-        self.timers.release_if(|timers| is_empty || timers.is_unused() && !self.pager.has_overdue_pages());
+        self.timers.release_if(|timers| {
+            timers.commits.is_empty() && (is_empty || timers.is_unused() && !self.pager.has_overdue_pages())
+        });
         self.pager.allocated().into_iter().for_each(Pager::shrink_to_fit);
         is_empty
     }

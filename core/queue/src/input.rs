@@ -95,6 +95,13 @@ pub enum Input<'a> {
         /// The consumer.
         consumer: ConsumerId,
     },
+    /// The link of a consumer cannot send for now, although its client has credit.
+    BlockedCredit {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The client's unused credit, or 0 once the link can send again.
+        credit: u32,
+    },
     /// How much a consumer will take.
     Credit {
         /// The consumer.

@@ -1,13 +1,13 @@
 //! Limits of a queue (`docs/queues.md`): whether it is full, what credit its producers may have, and
 //! what it drops.
 //!
-//! Must not know: links. Limits count what lives, staged or not. In a dead-letter queue only bytes count, and nothing is
+//! Must not know: links. Limits count what lives, staged or not, unless they are for ready messages only. In a dead-letter queue only bytes count, and nothing is
 //! dropped. Nothing here is asked for each message of a queue without limits.
 
 use crate::counts::PackedCounts;
 use crate::entry::State;
 use crate::latency::Latency;
-use packhorse_model::{OnFull, Policy};
+use packhorse_model::{OnFull, Policy, QueueType};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,22 @@ pub struct OpenWork {
     pub consumes: bool,
 }
 
+/// Messages, and their bytes as they count against a limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Load {
+    /// Returns the load that remains without so many messages, taking all to be of the same size.
+    pub(crate) fn without(self, messages: u64) -> Load {
+        let messages = self.messages.saturating_sub(messages);
+        let bytes = u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages.max(1));
+        Load { messages, bytes: bytes as u64 }
+    }
+}
+
 /// The *ceiling* of a queue is its limits times this factor. Credit stops at the limits; messages that arrive
 /// anyway are stored up to the ceiling.
 const CEILING_FACTOR: u64 = 2;
@@ -50,19 +66,13 @@ struct Limits {
     on_full: OnFull,
     /// See [`packhorse_model::Policy::limit_ready_only`].
     is_ready_only: bool,
-    /// The mean bytes that a message has besides its body. It is infinite until one is measured, so a restart drops nothing.
-    header_bytes: f32,
+    /// The queue rejects only once it is over a limit, as a quorum queue of RabbitMQ does.
+    overshoots: bool,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits {
-            messages: u64::MAX,
-            bytes: u64::MAX,
-            on_full: OnFull::Block,
-            is_ready_only: false,
-            header_bytes: f32::INFINITY,
-        }
+        Limits { messages: u64::MAX, bytes: u64::MAX, on_full: OnFull::Block, is_ready_only: false, overshoots: false }
     }
 }
 
@@ -81,11 +91,6 @@ impl Limits {
         } else {
             None
         }
-    }
-
-    /// Deducts the headers from so many messages and bytes.
-    fn bodies(&self, (messages, bytes): (u64, u64)) -> (u64, u64) {
-        (messages, bytes.saturating_sub((messages as f64 * f64::from(self.header_bytes)) as u64))
     }
 
     fn remaining(&self, (messages, bytes): (u64, u64)) -> (Option<u64>, Option<u64>) {
@@ -120,11 +125,44 @@ impl Capacity {
     /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
         if self.limits.is_ready_only {
-            return self
-                .limits
-                .exceeded_by(self.limits.bodies(self.counts.unacquired()), self.limits.bodies((1, length)).1);
+            return self.backlog_refuses(self.ready_and_staged(), self.without_headers(0, 1, length).bytes);
         }
         self.limits.exceeded_by(self.occupancy(), length)
+    }
+
+    /// Deducts the headers from the `bytes` of so many `messages`, which precede the latest `skipped` ones. Until a
+    /// header was measured, all bytes are deducted, so that a restart drops nothing.
+    fn without_headers(&self, skipped: u64, messages: u64, bytes: u64) -> Load {
+        let headers = self.counts.headers.sum(skipped, messages).unwrap_or(bytes);
+        Load { messages, bytes: bytes.saturating_sub(headers) }
+    }
+
+    /// Returns the load of the entries that are ready, or that will be after a flush or a commit.
+    pub(crate) fn ready_and_staged(&self) -> Load {
+        let messages = self.counts.of(State::Available) + self.counts.of(State::Staged);
+        self.without_headers(0, messages, self.counts.ready_bytes() + self.counts.staged_bytes())
+    }
+
+    pub(crate) fn rejects_by_backlog(&self) -> bool {
+        self.limits.is_ready_only && self.limits.on_full == OnFull::Reject
+    }
+
+    /// Returns how many messages of `mean_bytes` a backlog may have.
+    pub(crate) fn backlog_capacity(&self, mean_bytes: u64) -> u64 {
+        let by_bytes =
+            if self.limits.bytes == u64::MAX { u64::MAX } else { self.limits.bytes.div_ceil(mean_bytes.max(1)) };
+        self.limits.messages.min(by_bytes)
+    }
+
+    /// Returns the limit that keeps a body of `length` bytes from joining a backlog.
+    pub(crate) fn backlog_refuses(&self, backlog: Load, length: u64) -> Option<Limit> {
+        if !self.limits.overshoots {
+            self.limits.exceeded_by((backlog.messages, backlog.bytes), length)
+        } else if backlog.messages > self.limits.messages {
+            Some(Limit::Messages)
+        } else {
+            (backlog.bytes > self.limits.bytes).then_some(Limit::Bytes)
+        }
     }
 
     /// The policy in force, which differs from the settings in a dead-letter queue.
@@ -183,8 +221,8 @@ impl Capacity {
 
     /// Takes in how many bytes a message has besides its body.
     pub fn measure_header(&mut self, bytes: u64) {
-        let (mean, bytes, count) = (&mut self.limits.header_bytes, bytes as f32, self.counts.live().0 + 1);
-        *mean = if mean.is_finite() { *mean + (bytes - *mean) / count as f32 } else { bytes };
+        let kept = self.counts.live().0;
+        self.counts.headers.record(bytes, kept);
     }
 
     /// Whether an entry of this length may come from another queue.
@@ -253,7 +291,7 @@ impl Capacity {
             // There is nowhere further to drop to.
             on_full: if dead_letters && drops { OnFull::Block } else { configured.on_full },
             is_ready_only: policy.limit_ready_only && configured.on_full != OnFull::Block && !dead_letters && !fans_out,
-            ..self.limits
+            overshoots: policy.queue_type == Some(QueueType::Quorum) && configured.on_full == OnFull::Reject,
         };
     }
 
@@ -262,16 +300,21 @@ impl Capacity {
         self.limited() && self.limits.on_full == OnFull::DropOldest
     }
 
-    /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving.
-    pub(crate) fn overflows(&self, leaving: (u64, u64)) -> bool {
-        let (messages, bytes) = if self.limits.is_ready_only {
-            self.limits
-                .bodies((self.counts.of(State::Available), self.counts.waiting_bytes().saturating_sub(leaving.1)))
+    /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving. A limit
+    /// on ready messages does not count the `awaited` ones, for which consumers have credit.
+    pub(crate) fn overflows(&self, leaving: (u64, u64), awaited: u64) -> bool {
+        if !self.drops() {
+            return false;
+        }
+
+        let load = if self.limits.is_ready_only {
+            let staged = self.counts.of(State::Staged);
+            self.without_headers(staged, self.counts.of(State::Available), self.counts.ready_bytes()).without(awaited)
         } else {
             let (messages, bytes) = self.counts.live();
-            (messages - leaving.0, bytes - leaving.1)
+            Load { messages: messages - leaving.0, bytes: bytes - leaving.1 }
         };
-        self.drops() && (messages > self.limits.messages || bytes > self.limits.bytes)
+        load.messages > self.limits.messages || load.bytes > self.limits.bytes
     }
 
     /// Returns whether a message of `length` bytes would not fit beside so many messages and bytes.

@@ -2,6 +2,8 @@
 //!
 //! Must not know: protocols, shards, where bodies are, or the state inside an owner.
 
+mod backlog;
+
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
@@ -263,6 +265,7 @@ impl Queue {
                     self.entries.expect_credit(consumer, 0);
                 }
             }
+            Input::BlockedCredit { consumer, credit } => self.entries.consumers_mut().set_blocked(consumer, credit),
             Input::Settle { key, outcome } => return Answer::Settled(self.settlement(turn, out).settle(key, outcome)),
             Input::MarkExactly { consumer } => self.entries.consumers_mut().set_marks_exactly(consumer),
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
@@ -351,6 +354,7 @@ impl Queue {
             Input::Delete => {
                 self.transactions.discard_files(out);
                 self.entries.timers().delete_backoffs(&self.entries, turn);
+                self.entries.timers().commits.delete_all(self.entries.id(), turn.batch);
                 if self.entries.is_registered() {
                     turn.batch.push(Op::QueueDelete { id: self.entries.id() });
                 }
@@ -447,21 +451,34 @@ impl Queue {
             return true;
         }
         let mut more = false;
+        // Waiting consumers get their messages before any is dropped or superseded.
+        let trims_last = self.has_pending_work && self.may_have_demand();
         let is_due = |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
         if self.has_pending_work
             || is_due(self.entries.timers().next_deadline())
             || is_due(self.relocations.expiry_queue().next_deadline())
         {
-            match self.run_pending_work(&mut work, contents, turn, out) {
+            match self.run_pending_work(&mut work, trims_last, contents, turn, out) {
                 ControlFlow::Continue(has_more) => more = has_more,
                 ControlFlow::Break(has_more) => return has_more,
             }
         }
 
+        more |= self.deliver(work, contents, turn, out);
+        if trims_last || self.entries.timers().has_deferred() {
+            more |= self.trim_backlog(work, contents, turn, out);
+        }
+        more
+    }
+
+    /// Makes up to `work` deliveries. Returns whether more can be done at once.
+    #[inline(always)]
+    fn deliver(&mut self, work: u32, contents: &mut dyn Contents, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+        let mut more = false;
         if self.entries.matching().has_matcher() {
             let is_matching = self.entries.is_matching();
             let is_paused = self.paused;
-            more |= self.dispatcher(turn, out).run_searches(work, is_paused, contents);
+            more = self.dispatcher(turn, out).run_searches(work, is_paused, contents);
             if is_matching {
                 // The last grouped message may have gone, which leaves the rest to plain dispatch.
                 return more || !self.entries.is_matching();
@@ -471,6 +488,7 @@ impl Queue {
     }
 
     /// Runs, in this order: decided transactions, timers, last values, operators' commands, overflow and browsers.
+    /// With `trims_last`, overflow and new last values are left to [`Queue::trim_backlog`].
     ///
     /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes the queue. In both
     /// variants, the value says whether more can be done at once.
@@ -478,6 +496,7 @@ impl Queue {
     fn run_pending_work(
         &mut self,
         work: &mut u32,
+        trims_last: bool,
         contents: &mut dyn Contents,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
@@ -490,10 +509,13 @@ impl Queue {
         if !run_timers(cx, relocations, work) {
             return ControlFlow::Break(true);
         }
-        match supersede(cx, contents) {
-            Progress::OutOfBudget => return ControlFlow::Break(true),
-            Progress::Blocked => return ControlFlow::Break(false),
-            Progress::Done | Progress::Yielded => {}
+        if !(trims_last && cx.entries.matching().passes_values()) {
+            cx.entries.matching_mut().set_passes_values(false);
+            match supersede(cx, contents) {
+                Progress::OutOfBudget => return ControlFlow::Break(true),
+                Progress::Blocked => return ControlFlow::Break(false),
+                Progress::Done | Progress::Yielded => cx.entries.matching_mut().set_passes_values(trims_last),
+            }
         }
         let progress = commands.allocated().map_or(Progress::Done, |commands| {
             match commands.run_purges(cx, marks, relocations, work) {
@@ -502,7 +524,7 @@ impl Queue {
             }
         });
         if progress == Progress::OutOfBudget
-            || relocations.may_drop(cx.entries) && !relocations.drop_overflow(cx, marks, work)
+            || !trims_last && relocations.may_drop(cx.entries, 0) && !relocations.drop_overflow(cx, marks, 0, work)
         {
             return ControlFlow::Break(true);
         }

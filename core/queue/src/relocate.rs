@@ -259,9 +259,9 @@ impl Relocations {
         (self.dead_letters.is_full && !self.is_empty()) || self.expired.blocked() > 0
     }
 
-    /// Returns whether the queue must drop an entry, and can.
-    pub(crate) fn may_drop(&self, entries: &Entries) -> bool {
-        entries.overflows((self.pending.len() as u64, self.bytes)) && !self.is_target_full()
+    /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited` entries.
+    pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
+        entries.overflows((self.pending.len() as u64, self.bytes), awaited) && !self.is_target_full()
     }
 
     /// Returns an entry below `below` that waits for an offer.
@@ -298,8 +298,14 @@ impl Relocations {
     }
 
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
-    pub(crate) fn drop_overflow(&mut self, cx: &mut Context<'_, '_>, marks: &mut Marks, work: &mut u32) -> bool {
-        while self.may_drop(cx.entries) {
+    pub(crate) fn drop_overflow(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        marks: &mut Marks,
+        awaited: u64,
+        work: &mut u32,
+    ) -> bool {
+        while self.may_drop(cx.entries, awaited) {
             let Some((level, _, place)) = cx.entries.oldest_ready() else { break };
             if !marks.may_leave(cx.entries, cx.entries.slot(level, place), 0, cx.turn) {
                 break;

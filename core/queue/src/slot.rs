@@ -115,6 +115,14 @@ impl Packed {
         self.head_flags = if delayed { flags.with(HeadFlags::DELAYED) } else { flags.without(HeadFlags::DELAYED) };
     }
 
+    /// See [`Head::restart_ttl`].
+    pub(crate) fn restart_ttl(&mut self, start_ms: u64) {
+        let mut head = self.head();
+        head.restart_ttl(start_ms);
+        self.ttl_ms = head.ttl_ms;
+        self.head_flags = head.flags;
+    }
+
     pub(crate) fn clear_ttl(&mut self) {
         self.ttl_ms = 0;
     }

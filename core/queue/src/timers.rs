@@ -4,9 +4,11 @@
 //! that a consumer, transaction or lane holds expires when it returns, and no delay lasts beyond the expiry time.
 
 mod backoff;
+mod commits;
 mod paged;
 
 pub use backoff::{BACKOFF_KIND, Backoff};
+pub(crate) use commits::{Commit, Commits};
 pub(crate) use paged::Horizon;
 
 use crate::entries::Entries;
@@ -16,7 +18,8 @@ use crate::input::Turn;
 use crate::list::Place;
 use crate::paging::Pager;
 use crate::slot::Slot;
-use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
+use alloc::collections::VecDeque;
+use packhorse_model::{Head, QueueId, Sequence, SortedMap, SortedSet};
 
 /// A load includes the bodies of scheduled entries that are due within this time.
 const LOAD_AHEAD_MS: u64 = 1_000;
@@ -40,6 +43,9 @@ pub(crate) struct Timers {
     backoffs: SortedMap<Sequence, u64>,
     /// Ready entries, by expiry time.
     expiring: SortedSet<Timer>,
+    /// Levels and sequence numbers of the entries that arrived for a waiting consumer, and have no expiry timer yet.
+    deferred: VecDeque<(u8, Sequence)>,
+    pub(crate) commits: Commits,
     /// Pages by the first timer of their entries, with their last sequence number.
     pages: SortedSet<Timer>,
     /// Monotonic time minus broker time.
@@ -53,8 +59,9 @@ impl Empty for Timers {
         delayed: SortedSet::new(),
         backoffs: SortedMap::new(),
         expiring: SortedSet::new(),
+        deferred: VecDeque::new(),
+        commits: Commits::EMPTY,
         pages: SortedSet::new(),
-
         offset_ms: 0,
         now_ms: 0,
     };
@@ -73,7 +80,7 @@ impl Timers {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.next_ms().is_none() && self.backoffs.is_empty()
+        self.next_ms().is_none() && self.backoffs.is_empty() && self.deferred.is_empty()
     }
 
     /// Returns whether a timer has run out. Until it is handled, no entry may be handed out.
@@ -145,6 +152,66 @@ impl Timers {
         }
     }
 
+    /// Keeps a new entry from expiring until [`Timers::start_deferred`] finds that no consumer waits for it.
+    pub(crate) fn defer_expiry(&mut self, level: u8, sequence: Sequence) {
+        self.deferred.push_back((level, sequence));
+    }
+
+    #[inline]
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Starts the deferred timers, except those of the first `awaited` entries. Returns false if `work` ran out.
+    pub(crate) fn start_deferred(
+        &mut self,
+        entries: &mut Entries,
+        awaited: u64,
+        work: &mut u32,
+        turn: &Turn<'_>,
+    ) -> bool {
+        while let Some(&(level, sequence)) = self.deferred.front()
+            && find_ready(entries, level, sequence).is_none()
+        {
+            self.deferred.pop_front();
+        }
+
+        while self.deferred.len() as u64 > awaited {
+            if *work == 0 {
+                return false;
+            }
+            *work -= 1;
+
+            if let Some((level, sequence)) = self.deferred.pop_back()
+                && let Some(place) = find_ready(entries, level, sequence)
+            {
+                self.watch_expiry(entries, level, place, turn);
+            }
+        }
+        true
+    }
+
+    /// Returns the time from which an entry's time to live counts, if `stored`, its head in the store, lacks that.
+    pub(crate) fn commit_time(&self, entries: &Entries, sequence: Sequence, stored: &Head) -> Option<u64> {
+        if stored.persistent() && entries.ttl_starts_when_ready(stored) { self.commits.time_of(sequence) } else { None }
+    }
+
+    /// Restores the time of a commit, and corrects the entries that are in memory.
+    pub(crate) fn recover_commit(&mut self, entries: &mut Entries, commit: Commit, turn: &Turn<'_>) {
+        self.commits.recover(commit);
+
+        for sequence in commit.first..commit.end {
+            let Some((level, place, _)) = entries.find_live(sequence) else { continue };
+            let head = entries.slot(level, place).packed.head();
+            let Some(at_ms) = self.commit_time(entries, sequence, &head) else { continue };
+
+            entries.slot_mut(level, place).packed.restart_ttl(at_ms);
+            if head.expires_ms().is_some_and(|old_ms| self.expiring.remove(&(old_ms, sequence, level))) {
+                self.watch_expiry(entries, level, place, turn);
+            }
+        }
+    }
+
     /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay until the caller
     /// has handled them.
     pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
@@ -199,4 +266,8 @@ impl Timers {
         };
         if expiring.iter().all(is_valid) { Ok(()) } else { Err("an expiry timer has no ready entry") }
     }
+}
+
+fn find_ready(entries: &Entries, level: u8, sequence: Sequence) -> Option<Place> {
+    entries.find(level, sequence).filter(|place| entries.slot(level, *place).packed.state() == State::Available)
 }

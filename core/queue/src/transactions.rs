@@ -18,6 +18,7 @@ use crate::limits::{Capacity, OpenWork};
 use crate::relocate::Relocations;
 use crate::settle::Settlement;
 use crate::suspects::Suspects;
+use crate::timers::Commit;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -186,6 +187,11 @@ impl Transactions {
             consumes |= !part.removes.is_empty();
         }
         OpenWork { fills: messages > 0 && capacity.is_filled_with((messages, bytes), length), consumes }
+    }
+
+    /// Returns how many messages the undecided transactions add.
+    pub(crate) fn uncommitted(&self) -> u64 {
+        self.parts.values().map(|part| part.adds.len() as u64).sum()
     }
 
     pub(crate) fn is_open(&self, txn: TxnId) -> bool {
@@ -415,12 +421,30 @@ impl<'t> Parts<'_, 't> {
             if let Some(ticket) = reservation {
                 self.transactions.wait(txn, ticket);
             }
+            self.restart_ttls(txn, Numbers { first, count });
         }
         let Some(part) = self.transactions.parts.get_mut(&txn).filter(|part| part.until.is_none()) else { return };
         part.question = None;
         let (persistent, volatile) = (part.persistent, part.volatile);
         let part = part.take_record(purpose);
         self.cx.out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
+    }
+
+    /// Makes the time to live of a part's messages count from now, when it is about to commit.
+    fn restart_ttls(&mut self, txn: TxnId, numbers: Numbers) {
+        let at_ms = self.cx.turn.broker_ms;
+        let part = self.transactions.part_of(txn);
+        let Some(until_ms) = part.restart_ttls(at_ms, |head| self.cx.entries.ttl_starts_when_ready(head)) else {
+            return;
+        };
+
+        let commit = Commit { first: numbers.first, end: numbers.first + u64::from(numbers.count), at_ms, until_ms };
+        let first_drawn = self.transactions.first_drawn().unwrap_or(numbers.first);
+        self.cx.entries.store_commit_time(commit, first_drawn, self.cx.turn);
+
+        // The transaction's record may be in another shard's batch, and must not be durable first.
+        self.cx.turn.batch.require_flush();
+        self.transactions.wait(txn, self.cx.turn.ticket);
     }
 
     /// What parts waited for is durable.

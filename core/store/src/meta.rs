@@ -70,6 +70,8 @@ meta_kinds! {
     ClockJump = 42,
     /// An OpenWire failover session that acknowledges in order.
     OrderedSession = 43,
+    /// The time of a commit, from which the time to live of its messages counts.
+    CommitTime = 47,
     /// Marks a paused queue. The key is the queue id, and the value is the byte 1.
     Paused = 52,
     /// Only ever deleted, to remove a row from the store's outbox.

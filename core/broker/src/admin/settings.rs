@@ -69,7 +69,7 @@ impl Executor<'_> {
             self.topology.correct_target(self.cx, queue.id, Reason::Rejected, &mut policy.queue.dead_letter);
             self.topology.correct_target(self.cx, queue.id, Reason::Expired, &mut policy.expiry);
         }
-        let own = queue.map(|queue| self.topology.own_settings(config, queue));
+        let own = queue.map(|queue| self.topology.own_settings_in_force(config, queue));
         let home = self.cx.catalog.value(Kind::Home, name.as_str()).and_then(|value| Wire::decode(value).ok());
         let home_node = home.map(|node| node_name(self.cx, node));
         let rules = AddressRule::matching(self.topology.rules(), address).into_iter().cloned().collect();
@@ -106,7 +106,7 @@ impl Executor<'_> {
         }
         let values: Vec<_> = own.iter().map(|(setting, value)| format!("{}={value}", setting.name)).collect();
         self.cx.outbox.info(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
-        let choosers = self.topology.choosers_after(queue, user, set);
+        let choosers = self.topology.choosers_after_update(queue, user, set, unset);
         self.topology.change_settings(self.cx, queue, own, choosers);
         if self.cx.has_catalog() {
             self.cx.outbox.send(REGISTRY, DefinitionsMail::Updated(queue).into());

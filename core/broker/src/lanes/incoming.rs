@@ -215,7 +215,11 @@ impl Incoming {
         }
         // Credit reserves nothing, because local producers and other lanes fill the same queue.
         let fits = env.queue().is_some_and(|queue| {
-            let is_below_ceiling = || queue.takes(length) || queue.exceeds_ceiling(length).is_none();
+            let is_below_ceiling = || {
+                queue.takes(length)
+                    || queue.exceeds_ceiling(length).is_none()
+                    || queue.free_for_backlog(length).is_some()
+            };
             !queue.limited()
                 || via.is_some_and(|via| via.passage.intake.ignores_limits())
                 || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
@@ -227,7 +231,11 @@ impl Incoming {
     /// The queue must exist, and the target must expect the message.
     fn store(&mut self, env: &mut Env<'_>, payload: Payload<'_>, transfer: Transfer<'_>, id: Option<DuplicateId>) {
         let Transfer { epoch, number, head, deliveries, attempts, home_sequence, overlay, .. } = transfer;
-        let head = head.for_queue(env.id);
+        let mut head = head.for_queue(env.id);
+        if let Some(queue) = env.queue() {
+            queue.apply_durability(&mut head);
+        }
+
         if id.is_some_and(|id| env.queues.publisher().is_repeated(env.cx, env.id, id, head.persistent())) {
             env.cx.storage.discard(&payload);
             env.write(self.id, LaneOp::Arrive { epoch, floor: number.saturating_add(1), origins: Vec::new() });

@@ -13,6 +13,8 @@ use packhorse_queue::Backlog;
 
 /// How long an on-demand bridge leaves messages to local consumers.
 const BRIDGE_DELAY_MS: u64 = 100;
+/// With a longer redistribution delay, the consumers on other nodes do not count as waiting for a message.
+const MAX_AWAITED_DELAY_MS: u64 = 1_000;
 
 impl Station {
     pub(super) fn send(&mut self, env: &mut Env<'_>, name: &QueueName) {
@@ -36,6 +38,57 @@ impl Station {
         }
         // Peers take turns when messages come one at a time.
         self.pairings.rotate_left(first_served.map_or(0, |at| at + 1));
+    }
+
+    /// Tells the queue how many messages the consumers on other nodes are waiting for, which are no backlog.
+    pub(super) fn report_peer_credit(&self, env: &mut Env<'_>) {
+        let Some(queue) = env.queue() else { return };
+        let before = queue.peer_credit();
+        let policy = queue.policy();
+        let is_needed = policy.queue_type.is_some() || policy.limit_ready_only || policy.ttl_ms + policy.max_ttl_ms > 0;
+
+        let mut credit = 0;
+        if is_needed && !self.activity.demand.stopped {
+            credit = (0..self.pairings.len()).map(|at| self.credit_of_node(env, at)).sum::<u64>();
+        }
+
+        let credit = u32::try_from(credit).unwrap_or(u32::MAX);
+        if credit == 0 && before > 0 && env.ready() > 0 {
+            env.queues.change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(0));
+        } else if credit != before {
+            env.queues.lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
+        }
+    }
+
+    /// Returns how many messages a node would take, whatever is in them. It is at least 1 if more credit will follow.
+    fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
+        let pairing = &self.pairings[at];
+        let Pairing { session, remote, passage, .. } = pairing;
+        let is_prompt =
+            env.cx.network.cluster.as_ref().is_some_and(|it| it.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
+        let wants = pairing.pushes() || is_prompt && pairing.has_demand() && remote.selectors.is_empty();
+        if !wants
+            || !session.is_cluster()
+            || !pairing.remote_exists
+            || remote.refusal.is_some()
+            || matches!(passage.flow, Flow::Withheld | Flow::Bypassed)
+            || self.route_to(env, session.peer()) != Some(at)
+            || self.is_bypassed(env, pairing)
+        {
+            return 0;
+        }
+
+        // The ready messages were offered, and none may go to this node.
+        if pairing.backlog == 0 && self.surplus(env, pairing) > 0 {
+            return 0;
+        }
+
+        match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
+            Some(lane) if lane.shortage().is_some() => 0,
+            Some(lane) if lane.max_message_bytes().is_some() => lane.credit().max(1),
+            // The lane opens with the first message.
+            _ => session.terms.window.into(),
+        }
     }
 
     /// A draining node sends each queue to one other node, which keeps the order. One with consumers is preferred.

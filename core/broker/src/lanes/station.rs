@@ -162,6 +162,7 @@ impl Station {
         self.update_custody(env);
         if let Some(name) = self.name.clone() {
             self.send_with_leftovers(env, &name);
+            self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
             env.queues.watch(env.id, !self.pairings.is_empty() || self.custody.is_some(), holds_drains);
         }

@@ -8,7 +8,7 @@ use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
 use crate::mail::{CloseReason, Deliver, LinkRef, Request, Subscription, TxnHandle};
 use bytes::Bytes;
-use packhorse_model::{Content, Outcome, QueueId, Resident, TxnId};
+use packhorse_model::{Content, Outcome, QueueId, QueueType, Resident, TxnId};
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
 
@@ -106,6 +106,8 @@ pub(crate) struct Consumer {
     pending: VecDeque<Deliver>,
     acquisition: Acquisition,
     blocked: bool,
+    /// The queue was told of this much credit that the link cannot use while it is blocked.
+    blocked_credit: u32,
     /// The queue has answered the current drain.
     drained: bool,
     /// For a bridge: the maximum of deliveries in flight.
@@ -131,6 +133,7 @@ impl Consumer {
             pending: VecDeque::new(),
             acquisition: Acquisition::Plain,
             blocked: false,
+            blocked_credit: 0,
             drained: false,
             halted: false,
             has_created: false,
@@ -170,6 +173,7 @@ impl Consumer {
             Control::AbandonPending => self.return_pending(broker, &Outcome::ReturnLost { attempted: false }),
             Control::Halt(answer_to) => {
                 self.halted = true;
+                self.report_blocked_credit(broker, 0);
                 if self.id == ALL_NODES {
                     broker.links.browsers.set_credit(broker.cx, self.link, 0, false);
                 }
@@ -189,6 +193,11 @@ impl Consumer {
             }
             Control::Redelivered(_) | Control::Expired(_) => {}
         }
+    }
+
+    /// Returns the type that the queue was declared with, if any.
+    pub(crate) fn queue_type(&self, broker: &Broker<'_>) -> Option<QueueType> {
+        broker.topology.policy(self.queue)?.queue_type
     }
 
     /// The keys of a browser of all nodes mean nothing to the local queue.
@@ -290,11 +299,27 @@ impl Consumer {
         if self.id == ALL_NODES {
             return broker.links.browsers.set_credit(broker.cx, self.link, self.granted, window.drain && !self.blocked);
         }
+
+        // The queue must know of the client's credit at all times, so it learns of a block before the credit is withdrawn.
+        if self.blocked {
+            self.report_blocked_credit(broker, self.covered(window.credit).saturating_sub(self.received) as u32);
+        }
         let further = (covered - self.granted) as u32;
         broker.request(
             self.queue,
             Request::Credit { consumer: self.id, limit: self.granted, further, drain: window.drain && !self.blocked },
         );
+        if !self.blocked {
+            self.report_blocked_credit(broker, 0);
+        }
+    }
+
+    #[inline]
+    fn report_blocked_credit(&mut self, broker: &mut Broker<'_>, credit: u32) {
+        if credit != self.blocked_credit && !self.spec.subscription.browses {
+            self.blocked_credit = credit;
+            self.tell_queue(broker, Input::BlockedCredit { consumer: self.id, credit });
+        }
     }
 
     /// Passes more credit to the queue when half of the read-ahead is used. Call it after each delivery.

@@ -2,10 +2,11 @@
 
 use super::driver::Driver;
 use super::staged::fail_for_deletion;
+use crate::content::stomp::{Delivery, Outgoing};
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, HomeInput, Message, Pacing};
-use packhorse_model::{QueueId, QueueKind};
+use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Payload};
+use packhorse_model::{Head, QueueId, QueueKind};
 use packhorse_queue::{Input, Limit, Queue};
 use packhorse_txn::Cause;
 
@@ -51,7 +52,7 @@ impl Rejection {
 #[inline]
 pub(super) fn check_limits(cx: &Context, queue: &Queue, message: &Message<'_>) -> Result<(), Rejection> {
     if queue.limited()
-        && let Some(limit) = queue.refuses(message.payload.length())
+        && let Some(limit) = refusing_limit(queue, message)
     {
         return Err(Rejection { error: Error::new(ErrorKind::Full, describe_full(queue, limit)), cause: Cause::Full });
     }
@@ -65,6 +66,20 @@ pub(super) fn check_limits(cx: &Context, queue: &Queue, message: &Message<'_>) -
         return Err(Rejection { error: Cause::Memory.into(), cause: Cause::Memory });
     }
     Ok(())
+}
+
+fn refusing_limit(queue: &Queue, message: &Message<'_>) -> Option<Limit> {
+    let length = message.payload.length();
+    let body_length = || length - header_bytes(&message.head, &message.payload);
+    queue.refuses_publish(&message.head, length, body_length, matches!(message.completion, Completion::Stage(_)))
+}
+
+/// Returns how many bytes a message has besides its body. The headers of a large message are too small to matter.
+#[cold]
+pub(super) fn header_bytes(head: &Head, payload: &Payload<'_>) -> u64 {
+    let Some(content) = payload.bytes() else { return 0 };
+    let delivery = Delivery { head, deliveries: 0, overlay: None };
+    content.len().saturating_sub(Outgoing::whole(delivery, content).body.len()) as u64
 }
 
 #[cold]

@@ -57,6 +57,7 @@ impl Operator<'_> {
         let slot = self.slot_with_capacity(id, payload.length()).inspect_err(|_| self.cx.storage.discard(&payload))?;
         let Operator { driver, cx } = self;
         let mut head = head.for_queue(id);
+        driver.slots[slot].apply_durability(&mut head);
         driver.slots[slot].apply_default_times(&mut head);
         let (content, stored) = cx.storage.keep(payload, head.persistent());
         let entered = driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));

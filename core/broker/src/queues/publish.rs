@@ -4,11 +4,10 @@ use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
 use super::driver::Driver;
 use super::duplicates::IdBudget;
-use super::limits::{Rejection, check_limits};
+use super::limits::{Rejection, check_limits, header_bytes};
 use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
-use crate::content::stomp::{Delivery, Outgoing};
 use crate::context::Context;
 use crate::mail::{AdvisoryKind, Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
@@ -40,12 +39,10 @@ impl Publisher<'_> {
     }
 
     #[inline(always)]
-    pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+    pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        self.driver.slots[slot].apply_durability(&mut message.head);
         if !self.is_new(cx, slot, &message) {
             return;
-        }
-        if self.driver.slots[slot].limits_bodies() {
-            self.driver.slots[slot].measure_header(header_bytes(&message));
         }
         if message.pacing != Pacing::Credit {
             return self.admit_without_credit(cx, slot, message);
@@ -130,6 +127,10 @@ impl Publisher<'_> {
     /// Stages a message that has passed all checks, or enqueues and confirms it.
     #[inline(always)]
     fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        if self.driver.slots[slot].limits_bodies() {
+            self.driver.slots[slot].measure_header(header_bytes(&message.head, &message.payload));
+        }
+
         let queue = &self.driver.slots[slot];
         queue.apply_default_times(&mut message.head);
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
@@ -159,13 +160,6 @@ impl Publisher<'_> {
             }
         }
     }
-}
-
-/// The headers of a large message are too small to matter.
-#[cold]
-fn header_bytes(message: &Message<'_>) -> u64 {
-    let (delivery, content) = (Delivery { head: &message.head, deliveries: 0, overlay: None }, message.payload.bytes());
-    content.map_or(0, |content| content.len().saturating_sub(Outgoing::whole(delivery, content).body.len()) as u64)
 }
 
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.

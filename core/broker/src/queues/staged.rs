@@ -9,8 +9,10 @@ use super::forward;
 use super::subscribers::merge_earlier_annotations;
 use super::topics::Source;
 use crate::context::Context;
-use crate::mail::{ClientKey, HomeInput, Message, Request};
-use packhorse_model::{Content, EntryKey, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId, TxnId};
+use crate::mail::{ClientKey, HomeInput, Message, Pacing, Request};
+use packhorse_model::{
+    Content, EntryKey, HeadFlags, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId, TxnId,
+};
 use packhorse_queue::{self as queue, DeliveryKey, Input};
 use packhorse_store::{Op, RecoveredOp, TxOps, TxnPart};
 use packhorse_txn::{Cause, Gathered};
@@ -172,7 +174,13 @@ pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
 impl Driver {
     #[inline]
     pub(super) fn stage(&mut self, cx: &mut Context, slot: usize, txn: TxnId, message: Message<'_>) {
-        let Message { head, payload, identity, publisher, .. } = message;
+        let Message { mut head, payload, identity, publisher, pacing, .. } = message;
+        // Of the protocols without credit, only RabbitMQ's state a duration, which counts from the commit. A queue that
+        // they have not declared counts that way only for a time to live that is implied.
+        if head.has_relative_ttl() && pacing != Pacing::Credit && self.slots[slot].policy().queue_type.is_none() {
+            head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
+        }
+
         let (id, kind) = (self.slots[slot].id(), Kind::of(&head));
         let part = self.staged.part(id, txn);
         part.publisher = publisher;

@@ -51,6 +51,10 @@ pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     if queue.on_full() == OnFull::DropOldest {
         return queue.share(1, mean_bytes).unwrap_or(0);
     }
+    if let Some(free) = queue.free_for_backlog(mean_bytes) {
+        return free;
+    }
+
     let (messages, bytes) = queue.free_capacity();
     messages.into_iter().chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1)))).min().unwrap_or(u64::MAX)
 }

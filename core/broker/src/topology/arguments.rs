@@ -88,7 +88,7 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
         (format!("queue {:.120}", super::located(name.as_str())), SortedMap::new(), PolicyPatch::default());
     let mut set = |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
     CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
-    if table.iter().any(|(name, _)| name.starts_with("x-max-length")) {
+    if table.iter().any(|(name, _)| name.starts_with("x-max-length") || name == "x-overflow") {
         set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
     }
     for argument in significant(&owner, table) {
@@ -102,8 +102,8 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
             ("x-message-ttl", _) if value.as_integer() == Some(0) => set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?,
             ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
             ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
-            ("x-max-length", _) => set("max_messages", &argument.number(1..=i64::MAX)?)?,
-            ("x-max-length-bytes", _) => set("max_bytes", &argument.number(1..=i64::MAX)?)?,
+            ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
+            ("x-max-length-bytes", _) => set("max_bytes", &argument.number(0..=i64::MAX)?)?,
             ("x-max-priority", _) => argument
                 .number(0..=255)
                 .and_then(|max| set("max_priority", &max).and(set("prioritized", &(max > 0))))?,

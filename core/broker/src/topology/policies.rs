@@ -1,11 +1,14 @@
 //! Which settings are in force for each queue: the defaults, then the matching address rules, then the queue's own.
+//! Own settings that are only [a protocol's defaults](defaults) give way to the rules.
 //!
 //! Every shard derives them for all queues. Only the own settings of queues that an operator declared are stored.
+
+mod defaults;
 
 use super::{Topology, default_settings};
 use crate::config::Config;
 use crate::context::Context;
-use crate::mail::{Body, Choosers, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail};
+use crate::mail::{Body, Choosers, DeclaredQueue, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail};
 use crate::options::Options;
 use packhorse_access::Right;
 use packhorse_lane::wire::Wire;
@@ -117,6 +120,25 @@ impl Topology {
         PolicyPatch::difference(&(*queue.settings).clone().into(), &defaults.into())
     }
 
+    fn declaration_of(&self, queue: &QueueDefinition) -> Option<&DeclaredQueue> {
+        if queue.id.kind() != QueueKind::Queue || queue.id.is_transient() {
+            return None;
+        }
+        self.exchanges.queues().get(queue.name.as_str())
+    }
+
+    /// Returns a queue's own settings, without the protocol's defaults that address rules override.
+    pub(crate) fn own_settings_in_force(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
+        let mut own = self.own_settings(config, queue);
+        if let Some(declaration) = self.declaration_of(queue)
+            && let Some((_, choosers)) = self.policies.declared.get(&queue.id)
+        {
+            let rules = AddressRule::matching(self.rules(), queue.address());
+            defaults::remove_overridden(&mut own, choosers, declaration, &rules);
+        }
+        own
+    }
+
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
             // A message that its destination refuses is tried again every second.
@@ -129,6 +151,7 @@ impl Topology {
         let mut policy = self.apply_rules(config, queue.address(), stored);
         policy.auto_delete &= !is_declared;
         own.apply(&mut policy);
+        policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
         policy.auto_delete &=
             matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic) && !queue.id.is_transient();
         policy
@@ -136,7 +159,7 @@ impl Topology {
 
     /// Returns the policy of a queue that may not be in the directory yet.
     pub(crate) fn initial_policy(&self, config: &Config, queue: &QueueDefinition) -> Arc<Policy> {
-        self.share(self.derive_policy(config, queue, &self.own_settings(config, queue)))
+        self.share(self.derive_policy(config, queue, &self.own_settings_in_force(config, queue)))
     }
 
     fn share(&self, policy: Policy) -> Arc<Policy> {
@@ -146,7 +169,7 @@ impl Topology {
     /// Derives a queue's policy again. Tells the queue, its producers and its targets of any change.
     pub(super) fn refresh_policy(&mut self, cx: &mut Context, id: QueueId) {
         let Some(queue) = self.directory.by_id(id) else { return };
-        let own = self.own_settings(&cx.config, queue);
+        let own = self.own_settings_in_force(&cx.config, queue);
         let policy = self.share(self.derive_policy(&cx.config, queue, &own));
         let (old, old_targets) = self.policies.take(id);
         self.policies.targets.extend(own.targets().filter_map(|name| Some((QueueName::new(name).ok()?, id))));
@@ -159,6 +182,13 @@ impl Topology {
         }
         self.policies.recent = policy.clone();
         self.policies.in_force.insert(id, policy);
+    }
+
+    /// Derives the policy of a queue again, after a change of its declaration.
+    pub(crate) fn on_redeclared(&mut self, cx: &mut Context, name: &str) {
+        if let Some(id) = self.directory.by_name(name).map(|queue| queue.id) {
+            self.refresh_policy(cx, id);
+        }
     }
 
     pub(super) fn remove_policy(&mut self, cx: &mut Context, id: QueueId) {
@@ -192,6 +222,32 @@ impl Topology {
             choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
         }
         choosers
+    }
+
+    /// As [`Topology::choosers_after`], for an update. A value that it sets is no longer a protocol's default, unless
+    /// the update also unsets it, as an import of definitions does with all settings.
+    pub(crate) fn choosers_after_update(
+        &self,
+        id: QueueId,
+        user: &Principal,
+        set: &PolicyPatch,
+        unset: &[String],
+    ) -> Choosers {
+        let mut choosers = self.choosers_after(id, user, set);
+        for setting in PolicySetting::ALL.iter().filter(|setting| defaults::needs_chooser(setting.name)) {
+            if unset.iter().any(|name| name == setting.name) {
+                choosers.remove(setting.name);
+            } else if set.get(setting.name).is_some() && self.policy(id).is_some_and(|it| it.queue_type.is_some()) {
+                choosers.insert(setting.name, "".into());
+            }
+        }
+        choosers
+    }
+
+    /// Returns whether an operator has given a declared queue a setting that would otherwise be a protocol's default.
+    pub(super) fn is_chosen(&self, id: QueueId, setting: &str) -> bool {
+        let choosers = self.policies.declared.get(&id).map(|(_, choosers)| choosers);
+        defaults::needs_chooser(setting) && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
     }
 
     pub(super) fn is_declared(&self, id: QueueId) -> bool {

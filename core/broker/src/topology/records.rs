@@ -64,8 +64,12 @@ impl Topology {
     pub(crate) fn record(&self, cx: &Context, queue: &QueueDefinition) -> Record {
         let own = self.own_settings(&cx.config, queue);
         let mut choosers = Choosers::default();
-        for (setting, _) in own.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue) {
-            choosers.insert(setting.name, self.chooser(queue.id, setting.name).cloned().unwrap_or_default());
+        for (setting, _) in own.iter() {
+            if setting.kind == SettingKind::Queue {
+                choosers.insert(setting.name, self.chooser(queue.id, setting.name).cloned().unwrap_or_default());
+            } else if self.is_chosen(queue.id, setting.name) {
+                choosers.insert(setting.name, "".into());
+            }
         }
         let is_declared = self.is_declared(queue.id) || own != PolicyPatch::default();
         Record {

@@ -67,6 +67,7 @@ impl Topology {
         self.apply_route(kind, name, value.as_deref());
 
         if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
+            self.on_redeclared(cx, name.as_str());
             cx.outbox.post(AgentMail::Redeclared(name).into());
         } else if let Some(prefix) = host {
             // A node that was away may hear only of the host's successor.

@@ -1,7 +1,12 @@
 //! The AMQP 0-9-1 front end, and exchanges.
 
+mod bounds;
 mod channels;
 pub(crate) mod client;
 mod exchanges;
+mod expiry;
+mod prefetch;
 mod queues;
+mod quorum;
+mod rules;
 pub(crate) mod virtual_hosts;

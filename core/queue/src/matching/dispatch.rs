@@ -158,6 +158,12 @@ impl Matcher {
 }
 
 impl Matching {
+    /// Returns whether a consumer neither has a selector nor waits for an exclusive one to leave.
+    pub(crate) fn takes_any_message(&self, id: ConsumerId) -> bool {
+        let Some(Matcher { members, .. }) = self.matcher.as_deref() else { return true };
+        !members.is_standby(id) && members.get(id).is_some_and(|member| member.options.selector.is_none())
+    }
+
     pub(super) fn claim_group(&mut self, entries: &Entries, found: Found, owner: Owner) {
         let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else { return };
         matcher.groups.claim(membership, owner, found.position, |position| {

@@ -20,6 +20,8 @@ pub(super) struct LastValues {
     key: String,
     pub(super) index: Index<Prefixes>,
     paged: PagedKeys,
+    /// No superseded message was ready when the consumers began to wait, so they get each value that arrives.
+    passes_values: bool,
 }
 
 impl LastValues {
@@ -64,6 +66,17 @@ impl Matching {
         self.last_values().map_or(0, |last_values| last_values.paged.memory_bytes())
     }
 
+    /// Returns whether messages may be delivered before the superseded ones are removed.
+    pub(crate) fn passes_values(&self) -> bool {
+        self.last_values().is_some_and(|last_values| last_values.passes_values)
+    }
+
+    pub(crate) fn set_passes_values(&mut self, passes_values: bool) {
+        if let Some(Matcher { last_values: Some(last_values), .. }) = self.matcher_mut() {
+            last_values.passes_values = passes_values;
+        }
+    }
+
     /// Returns whether a ready message may turn out to be superseded.
     pub(crate) fn may_supersede(&self) -> bool {
         self.last_values().is_some_and(|last_values| last_values.index.frontier().is_some())
@@ -77,18 +90,19 @@ impl Matching {
             let mut index = Index::default();
             index.invalidate();
             self.require_matcher(entries, consumers).last_values =
-                key.map(|key| LastValues { key, index, paged: PagedKeys::default() });
+                key.map(|key| LastValues { key, index, paged: PagedKeys::default(), passes_values: false });
         }
     }
 }
 
-/// Removes superseded messages. Nothing may be delivered before that is complete.
+/// Removes superseded messages. Nothing may be delivered before that is complete, except to consumers that
+/// were already waiting.
 ///
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
     let mut depth = Some(cx.entries.counts().live().0);
-    while let (Some(Matcher { last_values: Some(LastValues { key, index, paged }), log, gate, .. }), mut scan) =
+    while let (Some(Matcher { last_values: Some(LastValues { key, index, paged, .. }), log, gate, .. }), mut scan) =
         cx.entries.scan(contents, cx.turn.oldest_resident, &mut steps)
     {
         if let Some(depth) = depth.take() {

@@ -118,7 +118,11 @@ impl Paging<'_> {
     }
 
     /// Moves an entry from its page into its list.
-    fn restore(&mut self, entry: RecoveredEntry, page: &mut Summary, turn: &mut Turn<'_>) {
+    fn restore(&mut self, mut entry: RecoveredEntry, page: &mut Summary, turn: &mut Turn<'_>) {
+        if let Some(at_ms) = self.timers.commit_time(self.entries, entry.key.sequence, &entry.head) {
+            entry.head.restart_ttl(at_ms);
+        }
+
         let (sequence, head) = (entry.key.sequence, entry.head);
         let was_delayed = head.due_ms().is_some_and(|due_ms| due_ms >= page.first_due_ms);
         // A recovered summary may count too many entries as delayed. The last ones then make up for it.
@@ -131,7 +135,7 @@ impl Paging<'_> {
         }
         let is_delayed = self.timers.resume_delay(self.entries, sequence, &head, turn);
         let state = |is_delayed| if is_delayed { State::Scheduled } else { State::Available };
-        self.entries.counts_mut().shift(state(counts_as_delayed), state(is_delayed), 1);
+        self.entries.counts_mut().shift(state(counts_as_delayed), state(is_delayed), 1, entry.content.length());
         let Slot { mut packed, .. } = self.entries.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
         if is_delayed {
             packed.set_delayed(true);

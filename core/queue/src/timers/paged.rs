@@ -33,8 +33,13 @@ impl Timers {
             State::Scheduled => (&self.delayed, horizon.delayed),
             _ => (&self.expiring, horizon.expiring),
         };
-        timer_of(slot)
-            .is_some_and(|timer| (Some(timer) <= horizon || timer.0 <= turn.broker_ms) && timers.contains(&timer))
+        let Some(timer) = timer_of(slot) else { return false };
+        if timers.contains(&timer) {
+            Some(timer) <= horizon || timer.0 <= turn.broker_ms
+        } else {
+            // A consumer may be waiting for the entry, which would expire when it is loaded again.
+            self.has_deferred() && slot.packed.state() == State::Available
+        }
     }
 
     pub(crate) fn backs_off(&self, sequence: Sequence) -> bool {

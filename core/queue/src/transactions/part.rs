@@ -26,6 +26,10 @@ const PREALLOCATED_OPS: usize = 128;
 /// What an operation weighs beside its body.
 const OP_BYTES: u64 = 64;
 
+/// Recording the time of a commit costs a flush. So if a transaction was stored ahead at most this long before its
+/// commit, the times to live that are read back from the store count from the send.
+const MAX_UNRECORDED_MS: u64 = 500;
+
 /// A message that is added.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Add {
@@ -270,6 +274,35 @@ impl Part {
     /// Whether something went ahead that no record will name once it is rolled back.
     pub(super) fn leaves_ahead(&self) -> bool {
         self.ahead.records > 0 && !self.prepared
+    }
+
+    /// Makes the time to live count from the commit, for the messages that `restarts` selects. Returns when the last
+    /// of them expires, if the store has earlier heads and must therefore be told the time of the commit.
+    pub(super) fn restart_ttls(&mut self, commit_ms: u64, restarts: impl Fn(&Head) -> bool) -> Option<u64> {
+        let (mut last_expiry_ms, mut needs_record) = (None, false);
+        for Add { index, packed } in &mut self.adds {
+            if !restarts(&packed.head()) {
+                continue;
+            }
+            let is_stored = packed.persistent() && (self.prepared || *index < self.index_ahead);
+            needs_record |= is_stored && packed.arrived_ms + MAX_UNRECORDED_MS < commit_ms;
+
+            packed.restart_ttl(commit_ms);
+            last_expiry_ms = last_expiry_ms.max(packed.head().expires_ms());
+        }
+
+        // The record corrects all heads of the part, so none may be corrected twice.
+        if needs_record || last_expiry_ms.is_none() {
+            return last_expiry_ms;
+        }
+        for op in &mut self.ops {
+            if let TxnOp::Enqueue { head, .. } = op
+                && restarts(head)
+            {
+                head.restart_ttl(commit_ms);
+            }
+        }
+        None
     }
 
     /// Numbers that its adds need.

@@ -10,11 +10,11 @@ use crate::content::amqp091::DIRECT_REPLY_TO;
 use crate::error::ErrorKind;
 use crate::links::arguments::consumer_options;
 use crate::links::located;
-use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, Settlement};
+use crate::links::{Broker, ConsumerSpec, Control, LinkSpec, Producer, RETURN_SEEN, Settlement};
 use crate::mail::{Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle};
 use crate::session::{Link, LinkEnd};
 use packhorse_amqp091::Method;
-use packhorse_model::{Outcome, QueueName, SortedMap, split_host};
+use packhorse_model::{Outcome, QueueName, QueueType, SortedMap, split_host};
 use packhorse_queue::{ConsumerOptions, Passive};
 
 const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
@@ -73,7 +73,10 @@ impl Consumers {
         } else {
             self.prefetch = count.unwrap_or(MAX_PREFETCH);
             self.ledger.late_prefetch = Some(self.prefetch);
+            // As in RabbitMQ, a global count holds only if it is set last.
+            self.ledger.global_prefetch = u32::MAX;
         }
+        self.ledger.passed_over.clear();
         self.run_all(broker, shared);
     }
 
@@ -148,6 +151,7 @@ impl Consumers {
         self.by_tag.insert(tag.clone(), number);
         self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
         if self.ledger.late_prefetch.take().is_some() {
+            self.ledger.passed_over.clear();
             self.run_all(broker, shared);
         }
         Ok(())
@@ -214,6 +218,7 @@ impl Consumers {
         {
             subscriber.pump.control_consumer(broker, Control::SetRole(IDLE));
             (subscriber.terms.mode, shared.is_dirty) = (Mode::Idle, true);
+            self.ledger.release_claim(number);
             self.run(broker, shared, number, None);
         }
     }
@@ -236,9 +241,15 @@ impl Consumers {
                 self.remove(broker, shared, number, CloseReason::Clean);
             }
         }
+
+        if self.ledger.has_released_claim {
+            self.run_all(broker, shared);
+        }
     }
 
     fn run_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        self.ledger.has_released_claim = false;
+
         // Starting behind the latest one to get a message shares a global limit fairly.
         let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
         for is_later in [true, false] {
@@ -247,6 +258,11 @@ impl Consumers {
                 .iter_mut()
                 .filter(|(number, it)| (**number > latest) == is_later && matches!(it.terms.mode, Mode::Consuming(_)));
             consuming.for_each(|(_, subscriber)| subscriber.run(broker, shared, &mut self.ledger, None));
+        }
+
+        // This ends, because no claim is added here.
+        if self.ledger.has_released_claim {
+            self.run_all(broker, shared);
         }
     }
 
@@ -267,15 +283,31 @@ impl Consumers {
     ) -> Result<(), Stop> {
         match answer {
             Answer::LargeLoaded(_) if shared.session.peer.is_lost => {}
-            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
-                self.run(broker, shared, link.generation, Some(answer))
+            Answer::Deliver(_) | Answer::LargeLoaded(_) => self.run(broker, shared, link.generation, Some(answer)),
+            Answer::Drained { .. } => {
+                self.run(broker, shared, link.generation, Some(answer));
+                // The queue has voided the credit, which a consumer still needs.
+                if self.all.get(&link.generation).is_some_and(|it| matches!(it.terms.mode, Mode::Consuming(_))) {
+                    self.run(broker, shared, link.generation, None);
+                }
             }
-            Answer::Ended(error) => match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
-                Some(Mode::Fetching(_)) => return Err(error.into()),
-                Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => return Err(error.into()),
-                Some(Mode::Consuming(tag)) if shared.wants_cancel => shared.notify_cancel(self.channel, tag),
-                _ => {}
-            },
+            Answer::Halted if let Some(subscriber) = self.all.get_mut(&link.generation) => {
+                subscriber.on_halted(broker, shared, &mut self.ledger);
+                self.run(broker, shared, link.generation, None);
+            }
+            Answer::Ended(error) => {
+                match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
+                    Some(Mode::Fetching(_)) => return Err(error.into()),
+                    Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => {
+                        return Err(error.into());
+                    }
+                    Some(Mode::Consuming(tag)) if shared.wants_cancel => shared.notify_cancel(self.channel, tag),
+                    _ => {}
+                }
+                if self.ledger.has_released_claim {
+                    self.run_all(broker, shared);
+                }
+            }
             _ => {}
         }
         Ok(())
@@ -322,6 +354,8 @@ impl Consumers {
         outcome: Outcome,
         txn: Option<TxnHandle>,
     ) {
+        self.ledger.consumed -= u32::from(sent.is_consumed);
+
         // The queue may have been deleted.
         let Some(Subscriber { pump, terms, awaits_turn }) = self.all.get_mut(&sent.subscriber) else { return };
         pump.consumer.settle(
@@ -340,7 +374,11 @@ impl Consumers {
     pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, commits: Option<TxnHandle>) {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         if commits.is_some() {
-            return deferred.for_each(|(sent, outcome)| self.settle_one(broker, shared, sent, outcome, commits));
+            deferred.for_each(|(sent, outcome)| self.settle_one(broker, shared, sent, outcome, commits));
+            if self.ledger.global_prefetch != u32::MAX {
+                self.run_all(broker, shared);
+            }
+            return;
         }
         self.ledger.unacked.extend(deferred.map(|(sent, _)| sent));
         self.ledger.unacked.make_contiguous().sort_unstable_by_key(|sent| sent.tag);
@@ -355,6 +393,7 @@ impl Consumers {
     ) -> Option<Mode> {
         let Subscriber { mut pump, terms, .. } = self.all.remove(&number)?;
         self.timeouts.remove(&number);
+        self.ledger.release_claim(number);
         if let Mode::Consuming(tag) = &terms.mode {
             self.by_tag.remove(tag);
         } else if self.fetchers.get(&terms.queue) == Some(&number) {
@@ -383,7 +422,31 @@ impl Consumers {
         }
     }
 
+    /// Returns the unacknowledged messages of quorum queues as failed, because those count every delivery.
+    fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let is_quorum =
+            |it: &Subscriber, broker: &Broker<'_>| it.pump.consumer.queue_type(broker) == Some(QueueType::Quorum);
+
+        // Otherwise the queues would dispatch the messages to this channel again.
+        for subscriber in self.all.values_mut() {
+            subscriber.pump.control_consumer(broker, Control::RevokeCredit);
+        }
+
+        self.end_transaction(broker, shared, None);
+        for Sent { subscriber, delivery, .. } in std::mem::take(&mut self.ledger.unacked) {
+            if let Some(subscriber) = self.all.get_mut(&subscriber).filter(|it| is_quorum(it, broker)) {
+                let settlement = Settlement { delivery, outcome: Some(RETURN_SEEN), confirm: None, txn: None };
+                subscriber.pump.consumer.settle(broker, &mut shared.session.txns, settlement);
+                shared.is_dirty = true;
+            }
+        }
+    }
+
     pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, reason: CloseReason) {
+        if reason != CloseReason::Shutdown {
+            self.fail_quorum_deliveries(broker, shared);
+        }
+
         while let Some((&number, _)) = self.all.first_key_value() {
             self.remove(broker, shared, number, reason);
         }

@@ -5,7 +5,7 @@ use super::shared::Shared;
 use crate::content::amqp091::{Buffers, describe};
 use crate::content::stomp::{self, Outgoing};
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, DeliveryId, Window};
+use crate::links::{Broker, Control, DeliveryId, Window};
 use crate::mail::{Answer, LinkRef};
 use crate::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
@@ -41,6 +41,8 @@ pub(super) struct Sent {
     pub(super) tag: u64,
     pub(super) subscriber: u32,
     pub(super) delivery: DeliveryId,
+    /// It went to a consumer. What `basic.get` has fetched does not count towards the global prefetch.
+    pub(super) is_consumed: bool,
 }
 
 /// A channel's deliveries, and its limits on them.
@@ -51,6 +53,12 @@ pub(super) struct Ledger {
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
     pub(super) global_prefetch: u32,
+    /// The unsettled deliveries that count towards it.
+    pub(super) consumed: u32,
+    /// The subscribers that had to return a message because of it. Each has a claim on the next free place.
+    pub(super) passed_over: VecDeque<u32>,
+    /// One of those has given up its claim, so the others may have more credit.
+    pub(super) has_released_claim: bool,
     /// A count that was set after the latest consumer began, and so is meant for those that run.
     pub(super) late_prefetch: Option<u32>,
 }
@@ -62,21 +70,51 @@ impl Default for Ledger {
             last_tag: 0,
             unfinished: None,
             global_prefetch: u32::MAX,
+            consumed: 0,
+            passed_over: VecDeque::new(),
+            has_released_claim: false,
             late_prefetch: None,
         }
     }
 }
 
+impl Ledger {
+    /// Returns how many messages the global prefetch allows a subscriber.
+    #[inline]
+    fn free_for(&self, subscriber: u32) -> u32 {
+        let claims_ahead = self.passed_over.iter().take_while(|other| **other != subscriber).count();
+        self.global_prefetch.saturating_sub(self.consumed).saturating_sub(claims_ahead as u32)
+    }
+
+    pub(super) fn release_claim(&mut self, subscriber: u32) {
+        let before = self.passed_over.len();
+        self.passed_over.retain(|other| *other != subscriber);
+        self.has_released_claim |= self.passed_over.len() < before;
+    }
+
+    #[inline]
+    fn record(&mut self, sent: Option<Sent>) {
+        let Some(sent) = sent else { return };
+        self.unacked.push_back(sent);
+        self.consumed += u32::from(sent.is_consumed);
+        if !self.passed_over.is_empty() {
+            self.passed_over.retain(|other| *other != sent.subscriber);
+        }
+    }
+}
+
 impl Terms {
+    /// Returns how many messages the subscriber's own prefetch count allows.
+    fn own_credit(&self, ledger: &Ledger) -> u32 {
+        ledger.late_prefetch.unwrap_or(self.prefetch).saturating_sub(self.unacked)
+    }
+
     pub(super) fn allowed(&self, ledger: &Ledger) -> u32 {
         match self.mode {
             Mode::Idle => 0,
             Mode::Fetching(_) => 1,
             Mode::Consuming(_) if self.no_ack => MAX_PREFETCH,
-            Mode::Consuming(_) => {
-                let own = ledger.late_prefetch.unwrap_or(self.prefetch).saturating_sub(self.unacked);
-                own.min(ledger.global_prefetch.saturating_sub(ledger.unacked.len() as u32))
-            }
+            Mode::Consuming(_) => self.own_credit(ledger).min(ledger.free_for(self.link.generation)),
         }
     }
 }
@@ -111,6 +149,37 @@ impl Subscriber {
         if writer.is_suspended() && !std::mem::replace(&mut self.awaits_turn, true) {
             turns.push_back(self.terms.link);
         }
+
+        // More messages may be on their way, and would overtake those that are returned now. So the queue stops first.
+        if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
+            self.pump.control_consumer(broker, Control::Halt(self.terms.link));
+        }
+    }
+
+    /// Returns whether the link holds messages beyond the prefetch. Under a global prefetch, each consumer has credit
+    /// for all free places, because any of the queues may be the next to have a message.
+    #[inline]
+    fn has_surplus(&self, ledger: &Ledger) -> bool {
+        self.pump.consumer.has_pending()
+            && matches!(self.terms.mode, Mode::Consuming(_))
+            && self.terms.allowed(ledger) == 0
+    }
+
+    /// Leaves the surplus to other consumers, once the queue has stopped dispatching to this one.
+    pub(super) fn on_halted(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, ledger: &mut Ledger) {
+        self.run(broker, shared, ledger, None);
+
+        if self.has_surplus(ledger) {
+            self.pump.control_consumer(broker, Control::ReturnPending);
+
+            let number = self.terms.link.generation;
+            if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
+                ledger.passed_over.push_back(number);
+                // This forgets the answer to an earlier drain.
+                self.pump.control_consumer(broker, Control::Credit(&mut shared.session.txns, None));
+            }
+        }
+        self.pump.control_consumer(broker, Control::EndHalt);
     }
 }
 
@@ -154,7 +223,8 @@ impl Writer<'_> {
             )));
         }
         Frame::encode_body(&message.body, self.frame_bytes, channel, out);
-        if let Mode::Fetching(_) = terms.mode {
+        let is_consumed = matches!(terms.mode, Mode::Consuming(_));
+        if !is_consumed {
             terms.mode = Mode::Idle;
         }
         (self.ledger.last_tag, terms.unacked) = (tag, terms.unacked + u32::from(!terms.no_ack));
@@ -162,6 +232,7 @@ impl Writer<'_> {
             tag,
             subscriber: terms.link.generation,
             delivery,
+            is_consumed,
         }))
     }
 
@@ -178,7 +249,10 @@ impl Sink for Writer<'_> {
     }
 
     fn window(&self) -> Window {
-        Window { credit: self.terms.allowed(self.ledger), drain: matches!(self.terms.mode, Mode::Fetching(_)) }
+        let credit = self.terms.allowed(self.ledger);
+        // A claim ends if the queue turns out to be empty.
+        let uses_claim = credit > 0 && self.ledger.passed_over.contains(&self.terms.link.generation);
+        Window { credit, drain: uses_claim || matches!(self.terms.mode, Mode::Fetching(_)) }
     }
 
     fn can_begin(&self) -> bool {
@@ -198,7 +272,7 @@ impl Sink for Writer<'_> {
     }
 
     fn send(&mut self, _: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
-        self.write(delivery, Stored::Whole(content)).map(|sent| self.ledger.unacked.extend(sent))
+        self.write(delivery, Stored::Whole(content)).map(|sent| self.ledger.record(sent))
     }
 
     fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
@@ -218,7 +292,8 @@ impl Sink for Writer<'_> {
         Frame::encode_body(&chunk, self.frame_bytes, self.terms.link.link as u16, &mut frames);
         self.output.stream(Piece::Chunk { bytes: &frames, is_last });
         if is_last {
-            self.ledger.unacked.extend(self.ledger.unfinished.take());
+            let sent = self.ledger.unfinished.take();
+            self.ledger.record(sent);
             self.end_streaming();
         }
         Ok(())
@@ -229,6 +304,10 @@ impl Sink for Writer<'_> {
     }
 
     fn drained(&mut self) {
+        if let Mode::Consuming(_) = self.terms.mode {
+            return self.ledger.release_claim(self.terms.link.generation);
+        }
+
         self.terms.mode = Mode::Idle;
         Frame::Method(Method::GetEmpty).encode(self.terms.link.link as u16, self.output.next_frame());
     }

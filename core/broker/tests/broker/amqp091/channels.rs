@@ -59,11 +59,17 @@ fn assigned_but_unsent_messages_return_flagged_after_an_error() {
     for (command, code, expected) in [("close", "", "b"), ("ack 9", "406", "*b"), ("open", "504", "*b")] {
         each(|world| {
             let mut c = Rabbit::connect(world);
-            c.expect(world, "queue a; queue b; qos 1 +global; consume a; consume b", "");
-            c.expect(world, "send - a a", "a");
-            c.expect(world, "send - b b", "");
-            c.expect(world, command, code);
-            Rabbit::connect(world).drain(world, "b", expected);
+            c.expect(world, "queue q; consume q", "");
+
+            // The first two messages fill the output, so the link keeps the third.
+            world.pipes[c.pipe].room = 0;
+            let mut other = Rabbit::connect(world);
+            other.expect(world, "transacted; send - q 900000 900000 b; commit", "");
+            c.expect(world, command, "");
+            world.pipes[c.pipe].room = usize::MAX;
+
+            c.expect(world, "", format!("900000 900000 {code}").trim());
+            other.drain(world, "q", &format!("*900000 *900000 {expected}"));
         });
     }
 }

@@ -108,7 +108,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
     let has = |flag: &str| command.split(' ').any(|word| word.strip_prefix('+') == Some(flag));
     let pairs = || command.split(' ').filter_map(|word| word.split_once('='));
     let get = |name| pairs().find(|(key, _)| *key == name).map(|(_, value)| value);
-    let table = Table::encode(pairs().map(|(name, text)| (name, text.parse().map_or(text.into(), Value::I32))));
+    let table = Table::encode(pairs().map(|(name, text)| (name, argument(text))));
     let words = command
         .split_whitespace()
         .filter(|word| !word.contains(['+', '=']))
@@ -164,7 +164,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             let priority = get("priority").map(|text| text.parse().unwrap());
             let properties = Properties {
                 headers: Some(arguments),
-                delivery_mode: Some(2),
+                delivery_mode: get("mode").map_or(Some(2), |mode| mode.parse().ok()),
                 priority,
                 expiration,
                 reply_to,
@@ -182,4 +182,8 @@ fn encode(command: &str, out: &mut Vec<u8>) {
         _ => panic!("unknown command {command}"),
     };
     Frame::Method(method).encode(1, out);
+}
+
+fn argument(text: &str) -> Value<'_> {
+    if text == "true" { Value::Bool(true) } else { text.parse().map_or(text.into(), Value::I32) }
 }

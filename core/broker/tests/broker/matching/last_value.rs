@@ -74,3 +74,28 @@ fn dead_letters_are_never_superseded() {
         assert_eq!(take(world), [1, 2]);
     });
 }
+
+#[test]
+fn a_waiting_consumer_gets_every_value_that_it_has_credit_for() {
+    for (selector, credit, delivered, left) in
+        [("", 1_000, 400, vec![]), ("", 2, 2, vec![399]), ("x = 0", 1_000, 400, vec![]), ("x = 1", 1_000, 0, vec![399])]
+    {
+        each(|world| {
+            configure(world, "last_value_key", "x");
+            let c = world.client("c");
+            let r = select(world, c, selector, credit);
+
+            world.hold_store();
+            let producer = world.client("producer");
+            let s = world[producer].sender("q");
+            world.run();
+            (0..400).for_each(|number| _ = world[producer].send(s, tagged(number, 0).bytes()));
+            world.run();
+            world.free_store();
+            world.run();
+
+            assert_eq!(world[c].numbers(r), Vec::from_iter(0..delivered));
+            assert_eq!(take(world), left);
+        });
+    }
+}

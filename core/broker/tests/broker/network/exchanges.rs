@@ -102,3 +102,29 @@ fn a_virtual_host_spans_the_nodes() {
         }
     });
 }
+
+#[test]
+fn a_consumer_on_another_node_gets_a_burst_that_exceeds_the_limits() {
+    for arguments in ["x-max-length=2", "x-max-length=2 x-overflow=reject-publish", "x-message-ttl=0"] {
+        play(&[
+            (A, &format!("queue q {arguments}"), ""),
+            (B, "consume q", ""),
+            (A, "transacted; send - q a b c d e; commit", ""),
+            (B, "", "a b c d e"),
+            (A, "send - q f g h i; commit", ""),
+            (B, "", "f g h i"),
+        ]);
+    }
+}
+
+#[test]
+fn a_busy_consumer_on_another_node_does_not_lift_the_limit() {
+    play(&[
+        (A, "queue q x-max-length=2", ""),
+        (B, "qos 1; consume q", ""),
+        (A, "transacted; send - q a b c d e; commit", ""),
+        (B, "", "a"),
+        (A, "count q", "2/1"),
+        (B, "qos 9", "d e"),
+    ]);
+}

@@ -244,12 +244,12 @@ impl World {
     }
 
     /// What each browser was shown, and what it was to be shown. `work`: what was left for other things that come first.
-    pub(crate) fn browsed(&mut self, effects: &[Effect], work: u32) {
+    pub(crate) fn browsed(&mut self, effects: &[Effect], work: u32, drops_last: bool) {
         let purged = effects.iter().filter(|e| matches!(e, Effect::Purged { .. })).count();
         let more_to_purge = self.purges.get(purged).is_some_and(|(_, below, _)| {
             self.oldest_ready().filter(|sequence| sequence < below).is_none_or(|sequence| self.may_leave(sequence))
         });
-        let comes_first = more_to_purge || self.more_to_divert(effects);
+        let comes_first = more_to_purge || self.more_to_divert(effects, drops_last);
         let mut shown: BTreeMap<u64, Vec<(u64, u32, bool)>> = BTreeMap::new();
         for effect in effects {
             if let Effect::Deliver(d) = effect
@@ -317,12 +317,12 @@ impl World {
     }
 
     /// Whether something was left to be moved or dropped.
-    fn more_to_divert(&self, effects: &[Effect]) -> bool {
+    fn more_to_divert(&self, effects: &[Effect], drops_last: bool) -> bool {
         let done = effects.iter().filter(|e| matches!(e, Effect::Moved { .. })).count();
         let oldest = self.oldest_ready();
         let oldest = oldest.filter(|sequence| self.may_leave(*sequence));
         let moves = self.moves.get(done).is_some_and(|m| m.left > 0 && oldest.is_some_and(|s| s < m.below));
-        moves || self.must_drop() && oldest.is_some()
+        moves || !drops_last && self.must_drop() && oldest.is_some()
     }
 
     /// Whether this entry, if a crash brings it back after it was taken out, is marked as what was given out is.
@@ -344,8 +344,10 @@ impl World {
         if let Some(mover) = self.moves.front() {
             assert!(mover.under_way > 0 || self.waits_for_mark(), "a move waits only for answers, and for marks");
         }
+        // An open move holds the consumers back, and they come first.
+        let waits = self.has_waiting_consumer() || self.credit() > 0 && self.move_is_open();
         assert!(
-            !self.must_drop() || self.oldest_ready().is_none() || self.waits_for_mark(),
+            !self.must_drop() || self.oldest_ready().is_none() || waits || self.waits_for_mark(),
             "what is too much is dropped"
         );
         for (id, browser) in &self.browsers {

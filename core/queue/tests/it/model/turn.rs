@@ -12,6 +12,17 @@ impl World {
         self.consumers.values().map(|c| c.limit.saturating_sub(c.given)).sum()
     }
 
+    pub(crate) fn has_waiting_consumer(&self) -> bool {
+        self.consumers.iter().any(|(id, consumer)| consumer.limit > consumer.given && self.candidate(*id).is_some())
+    }
+
+    fn is_new_drop(&self, effect: &Effect) -> bool {
+        let Effect::Relocate(offer) = effect else { return false };
+        offer.token.is_none()
+            && offer.overlay.dead_letter.as_ref().is_some_and(|letter| letter.reason == Reason::Overflow)
+            && self.entries.get(&offer.key.sequence).is_some_and(|entry| entry.state == Is::Ready)
+    }
+
     pub(crate) fn ready(&self) -> u64 {
         self.entries.values().filter(|e| e.state == Is::Ready).count() as u64
     }
@@ -44,10 +55,12 @@ impl World {
             assert!(!self.out.iter().any(|e| matches!(e, Effect::Deliver(_))), "nobody sees half of a transaction");
         }
         let work = self.purge(returned, work);
-        let effects = std::mem::take(&mut self.out);
+        let mut effects = std::mem::take(&mut self.out);
+        let drops_last = self.credit() > 0;
+        let late_drops = Vec::from_iter(effects.extract_if(.., |effect| drops_last && self.is_new_drop(effect)));
         let diverted = self.diverted(&effects, work, returned);
         if returned {
-            self.browsed(&effects, work - diverted);
+            self.browsed(&effects, work - diverted, drops_last);
         }
         let plenty = self.ready() > self.credit();
         let nobody_refused = self.entries.values().all(|e| e.refused_by.is_empty());
@@ -100,6 +113,10 @@ impl World {
                     damaged.push(sequence);
                 }
             }
+        }
+        if !late_drops.is_empty() {
+            assert!(!self.has_waiting_consumer(), "nothing is dropped while a consumer could take it");
+            self.diverted(&late_drops, work - diverted, false);
         }
         assert!(given.values().sum::<u64>() <= u64::from(budget), "work is bounded");
         // An offer that is made again has the reason of the first one, whatever that was.

@@ -1,0 +1,66 @@
+//! How many more messages the consumers of a queue would take. What they have credit for is no backlog.
+
+use super::{Consumer, ConsumerId, Consumers};
+
+/// Maximum messages that wait outside a queue's limits for one consumer whose link cannot send. RabbitMQ passes about
+/// as many to a connection that is not being read.
+pub(crate) const MAX_BLOCKED_CREDIT: u64 = 2_000;
+
+/// Numbers of messages that consumers have asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Demand {
+    /// These can be delivered without any help from a client.
+    pub(crate) active: u64,
+    /// These must wait until a link has sent what it holds, which a client can prevent.
+    pub(crate) blocked: u64,
+}
+
+impl Demand {
+    pub(crate) fn total(self) -> u64 {
+        self.active.saturating_add(self.blocked)
+    }
+}
+
+impl Consumer {
+    /// Returns the credit that the client has issued, and that the link has not passed on yet.
+    pub(super) fn promised(&self) -> u64 {
+        if self.leaving.is_some() { 0 } else { u64::from(self.further) + u64::from(self.blocked) }
+    }
+}
+
+impl Consumers {
+    pub(crate) fn set_further(&mut self, id: ConsumerId, further: u32) {
+        if let Some(index) = self.index(id) {
+            self.change(index, |consumer| consumer.further = further);
+        }
+    }
+
+    pub(crate) fn set_blocked(&mut self, id: ConsumerId, credit: u32) {
+        if let Some(index) = self.index(id) {
+            self.change(index, |consumer| consumer.blocked = credit.min(MAX_BLOCKED_CREDIT as u32));
+        }
+    }
+
+    /// Returns an upper bound of [`Consumers::demand`] in constant time.
+    #[inline]
+    pub(crate) fn max_demand(&self) -> u64 {
+        self.credit.saturating_add(self.promised)
+    }
+
+    /// Returns the demand of the consumers for whose id and index `counts` is true.
+    pub(crate) fn demand(&self, counts: impl Fn(ConsumerId, u32) -> bool) -> Demand {
+        let mut demand = Demand::default();
+        if self.max_demand() == 0 {
+            return demand;
+        }
+
+        for (id, index) in self.indexes() {
+            let consumer = self.get(index);
+            if (consumer.credit() > 0 || consumer.promised() > 0) && counts(id, index) {
+                demand.active = demand.active.saturating_add(consumer.credit()).saturating_add(consumer.further.into());
+                demand.blocked += u64::from(consumer.blocked);
+            }
+        }
+        demand
+    }
+}
