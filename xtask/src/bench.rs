@@ -14,8 +14,9 @@ cargo xtask bench KIND
   B1 B2 B3 B4 [ARGS…]    scenarios in interleaved rounds; `--baseline BINARY` compares with another Packhorse build
   tx [ARGS…]             B5 and B6: local transactions, XA branches and recovery after SIGKILL
   B7 B8 B9 B10 [ARGS…]   a deep queue, restarts, many queues and many connections; `--with artemis,rabbitmq` compares
-  memory [ARGS…]         memory and restart time at depth, under steady load and at rest; includes `slow`
+  memory [ARGS…]         memory and restart time at depth, under steady load and at rest; includes `slow` and `large`
   slow [ARGS…]           checks that 40 slow consumers of 30 MB messages fit into 384 MiB, for each pair of protocols
+  large [ARGS…]          checks that eight messages of 100 MiB at once fit into 384 MiB, on each protocol
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
   keys [ARGS…]           memory of 3 million last values, of 10,000 empty queues, and of 100,000 short backlogs
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
@@ -62,7 +63,7 @@ impl Wanted {
                 ("packhorse-instructions", "release")
             }
             Some(word)
-                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "keys"]
+                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "large", "keys"]
                     .contains(&&*word.to_lowercase()) =>
             {
                 arguments.insert(0, "scale".to_owned());

@@ -5,6 +5,7 @@ mod broker;
 mod crowd;
 mod disk;
 mod keys;
+mod large;
 mod memory;
 mod results;
 mod returns;
@@ -20,7 +21,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 enum Part {
-    /// Packhorse alone: memory, restart time, disk space and the cost of compaction; includes slow
+    /// Packhorse alone: memory, restart time, disk space and the cost of compaction; includes slow and large
     Memory,
     /// Fill a queue, then drain it with four consumers while publishing continues
     B7,
@@ -36,6 +37,8 @@ enum Part {
     Returns,
     /// Packhorse alone: 40 slow consumers of 30 MB messages, for each pair of protocols; fails above 384 MiB
     Slow,
+    /// Packhorse alone: eight messages of 100 MiB at once, on each protocol; fails above 384 MiB
+    Large,
     /// Packhorse alone: a last-value queue with many keys, and many empty queues, before and after a restart
     Keys,
 }
@@ -113,13 +116,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options, part: Part, system: &System, results: &mut Results) -> Result<()> {
     match part {
-        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Keys if system.is_peer() => Ok(()),
+        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Large | Part::Keys if system.is_peer() => {
+            Ok(())
+        }
         Part::Memory => {
             memory::run(options, system, results).await?;
-            slow::run(options, results).await
+            slow::run(options, results).await?;
+            large::run(options, results).await
         }
-        Part::Slow if options.parts.contains(&Part::Memory) => Ok(()),
+        Part::Slow | Part::Large if options.parts.contains(&Part::Memory) => Ok(()),
         Part::Slow => slow::run(options, results).await,
+        Part::Large => large::run(options, results).await,
         Part::Keys => keys::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
         Part::Returns => returns::run(options, results).await,

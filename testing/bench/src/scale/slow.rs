@@ -177,7 +177,7 @@ impl Case {
     }
 }
 
-const STOMP_LOGIN: &str = "CONNECT\naccept-version:1.2\n\n\0";
+pub(super) const STOMP_LOGIN: &str = "CONNECT\naccept-version:1.2\n\n\0";
 
 fn skip(socket: &TcpStream, bytes: u64) -> Result<()> {
     match std::io::copy(&mut socket.take(bytes), &mut std::io::sink()) {
@@ -192,7 +192,7 @@ fn destination(address: &str) -> Destination<'_> {
     Destination { kind, name: address.rsplit('/').next().unwrap_or(address).into() }
 }
 
-fn openwire_login(name: &str) -> Vec<u8> {
+pub(super) fn openwire_login(name: &str) -> Vec<u8> {
     let (connection_id, mut out) = (ConnectionId { value: name.into() }, Vec::new());
     Frame::new(WireFormatInfo { version: packhorse_openwire::VERSION, ..WireFormatInfo::default() }).encode(&mut out);
     Frame::new(ConnectionInfo { connection_id, client_id: Some(name.into()), ..Default::default() }).encode(&mut out);
@@ -200,7 +200,7 @@ fn openwire_login(name: &str) -> Vec<u8> {
     out
 }
 
-fn await_response(mut socket: &TcpStream) -> Result<()> {
+pub(super) fn await_response(mut socket: &TcpStream) -> Result<()> {
     loop {
         let mut size = [0; 4];
         socket.read_exact(&mut size)?;
