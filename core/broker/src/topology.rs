@@ -296,7 +296,12 @@ impl Topology {
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: TopologyMail) {
         match mail {
-            TopologyMail::Route { kind, name, value } => self.apply_route(kind, &name, value.as_deref()),
+            TopologyMail::Route { kind, name, value } => {
+                self.apply_route(kind, &name, value.as_deref());
+                if kind == crate::mail::Kind::DeclaredQueue {
+                    self.on_redeclared(cx, &name);
+                }
+            }
             TopologyMail::Create { address, from, user } => {
                 if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
                     cx.outbox.send(from, Body::Topology(TopologyMail::Refused { address, user, error }));

@@ -11,7 +11,7 @@ use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::{Host, Lanes};
 use crate::links::{Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES, TemporaryService};
-use crate::mail::{AGENT, Answer, Body, Kind, LinkRef, Service, ServiceEvent, TopologyMail};
+use crate::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::queues::QueueSet;
@@ -105,10 +105,6 @@ impl Owners {
             Body::Closure(closure) => {
                 cx.closure = closure;
                 connections.for_each(|_, frontend| frontend.on_event(&mut self.broker(), Event::AccessChanged));
-            }
-            Body::Topology(TopologyMail::Route { kind: kind @ Kind::DeclaredQueue, name, value }) => {
-                topology.apply_route(kind, &name, value.as_deref());
-                topology.on_redeclared(cx, &name);
             }
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
