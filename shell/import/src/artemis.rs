@@ -1,16 +1,20 @@
 //! `broker.xml`.
 
-use crate::output::{Convert, Output, count, factor, flag, millis, size, table, text};
+use crate::output::{Convert, Output, count, duration, factor, flag, millis, size, table, text};
 use crate::reasons;
 use crate::source::{Element, Item};
 use packhorse_artemis::{Filter, SubscriptionName};
+use packhorse_model::Pattern;
 use packhorse_selector::Selector;
 use toml::Table;
 
 /// The property of a last-value queue that names no key.
 const LAST_VALUE_KEY: &str = "_AMQ_LVQ_NAME";
 
-const ADDRESS_SETTINGS: [(&str, &str, Convert); 11] = [
+/// The default of `address-queue-scan-period`.
+const SCAN_PERIOD_MS: i64 = 30_000;
+
+const ADDRESS_SETTINGS: [(&str, &str, Convert); 10] = [
     ("dead-letter-address", "dead_letter", text),
     ("expiry-address", "expiry", text),
     ("expiry-delay", "ttl_ms", millis),
@@ -19,8 +23,7 @@ const ADDRESS_SETTINGS: [(&str, &str, Convert); 11] = [
     ("redelivery-delay-multiplier", "redelivery_multiplier", factor),
     ("max-redelivery-delay", "max_redelivery_delay_ms", millis),
     ("auto-create-queues", "auto_create", flag),
-    ("auto-delete-queues", "auto_delete", flag),
-    ("auto-delete-queues-delay", "auto_delete_delay_ms", millis),
+    ("default-last-value-key", "last_value_key", |key| Ok(key.into())),
     ("default-exclusive-queue", "exclusive", flag),
 ];
 
@@ -37,16 +40,28 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
     let syntax = core.all("wildcard-addresses").pop();
     let differs = |(name, ours)| syntax.and_then(|it| it.get(name)).is_some_and(|item| item.text != ours);
     let has_own_syntax = [("delimiter", "."), ("any-words", "#"), ("single-word", "*")].map(differs).contains(&true);
-    let settings = core.all("address-settings/address-setting");
-    let general = settings.iter().copied().find(|setting| setting.is("match", "#"));
-    for setting in settings {
-        match setting.require("match") {
-            Some(_) if has_own_syntax => setting.omit("patterns must use the default syntax of <wildcard-addresses>"),
-            Some(pattern) if pattern.text.starts_with("activemq.") => setting.omit(reasons::of("management")),
-            Some(pattern) => address_setting(setting, general, &pattern.text, out),
-            None => {}
+    let mut settings: Vec<AddressSetting<'_>> = Vec::new();
+    for element in core.all("address-settings/address-setting") {
+        let Some(Item { text: pattern, .. }) = element.require("match") else { continue };
+        if has_own_syntax {
+            element.omit("patterns must use the default syntax of <wildcard-addresses>");
+        } else if pattern.starts_with("activemq.") {
+            element.omit(reasons::of("management"));
+        } else if settings.iter().any(|earlier| earlier.pattern == pattern) {
+            element.omit("Artemis ignores a match that is repeated");
+        } else if Output::accepts_pattern(element, &pattern) {
+            settings.push(AddressSetting { pattern, element });
         }
     }
+
+    let scan_period_ms = core.number("address-queue-scan-period", SCAN_PERIOD_MS);
+    for setting in &settings {
+        let hierarchy = Hierarchy::of(setting, &settings);
+        address_setting(setting, out);
+        size_limits(&setting.pattern, &hierarchy, out);
+        auto_delete(&setting.pattern, &hierarchy, scan_period_ms, out);
+    }
+
     for address in core.all("addresses/address") {
         let Some(name) = address.require("name") else { continue };
         address.all("anycast/queue").into_iter().for_each(|element| _ = queue(element, &name, false, out));
@@ -85,33 +100,99 @@ fn listener(acceptor: Element<'_>, out: &mut Output<'_>) {
     options.iter().for_each(|(name, option)| option.omit(reasons::of(name)));
 }
 
-/// `general` is the setting for all addresses.
-fn address_setting(setting: Element<'_>, general: Option<Element<'_>>, pattern: &str, out: &mut Output<'_>) {
-    ADDRESS_SETTINGS.into_iter().for_each(|(name, key, convert)| out.rule(pattern, key, setting.get(name), convert));
-    out.rule(pattern, "last_value_key", setting.get("default-last-value-key"), text);
+struct AddressSetting<'a> {
+    pattern: String,
+    element: Element<'a>,
+}
+
+/// An address setting and those that it inherits from, the most specific first.
+struct Hierarchy<'a>(Vec<Element<'a>>);
+
+impl<'a> Hierarchy<'a> {
+    fn of(setting: &AddressSetting<'a>, all: &[AddressSetting<'a>]) -> Hierarchy<'a> {
+        let covers = |general: &AddressSetting<'_>, specific: &AddressSetting<'_>| {
+            Pattern::new(&general.pattern).is_ok_and(|pattern| pattern.covers(&specific.pattern))
+        };
+
+        let is_parent = |other: &&AddressSetting<'a>| other.pattern != setting.pattern && covers(other, setting);
+        let parents = Vec::from_iter(all.iter().filter(is_parent));
+
+        // The more of the others a pattern covers, the more general it is.
+        let mut ordered = parents.clone();
+        ordered.sort_by_key(|parent| parents.iter().filter(|other| covers(parent, other)).count());
+        Hierarchy([setting].into_iter().chain(ordered).map(|setting| setting.element).collect())
+    }
+
+    /// Returns the element whose value for `name` applies.
+    fn source_of(&self, name: &str) -> Option<Element<'a>> {
+        self.0.iter().copied().find(|element| element.has(name))
+    }
+}
+
+fn address_setting(AddressSetting { pattern, element }: &AddressSetting<'_>, out: &mut Output<'_>) {
+    for (name, key, convert) in ADDRESS_SETTINGS {
+        out.rule(pattern, key, *element, name, convert);
+    }
+
     // A more specific pattern or a queue can turn this off again, which a key cannot express.
-    if let Some(item) = setting.get("default-last-value-queue").filter(|item| item.text != "false") {
+    if let Some(item) = element.get("default-last-value-queue").filter(|item| item.text != "false") {
         item.omit(format!("set last_value_key = \"{LAST_VALUE_KEY}\" for the queues that are to keep last values"));
     }
-    let inherited = |name| setting.get(name).or_else(|| general?.get(name));
-    let policy = inherited("address-full-policy");
-    let full = match policy.as_ref().map(|policy| &*policy.text) {
-        Some("BLOCK") => Some("block"),
-        Some("FAIL") => Some("reject"),
-        Some("PAGE") | None => None,
-        Some(_) => {
-            policy.iter().for_each(|policy| {
-                policy.omit("new messages are never dropped silently; set full to reject or drop-oldest")
-            });
+
+    if element.is("no-expiry", "true") {
+        out.put_rule(pattern, "ttl_ms", duration(0));
+        element.omit_part("no-expiry", "messages still expire if their producer gives them a time to live");
+    }
+}
+
+fn size_limits(pattern: &str, hierarchy: &Hierarchy<'_>, out: &mut Output<'_>) {
+    let policy = hierarchy.source_of("address-full-policy").and_then(|element| element.get("address-full-policy"));
+    let full = match &policy {
+        Some(policy) if policy.text == "BLOCK" => Some("block"),
+        Some(policy) if policy.text == "FAIL" => Some("reject"),
+        Some(policy) if policy.text != "PAGE" => {
+            policy.omit("new messages are never dropped silently; set full to reject or drop-oldest");
             None
         }
+        _ => None,
     };
+
+    // With paging, the size is no limit of the queue.
+    let convert: Convert = if full.is_some() { size_limit } else { |_| Ok("none".into()) };
     for (name, key) in [("max-size-bytes", "max_bytes"), ("max-size-messages", "max_messages")] {
-        // With paging, the size is no limit of the queue.
-        out.rule(pattern, key, inherited(name), if full.is_some() { size } else { |_| Ok("none".into()) });
+        if let Some(element) = hierarchy.source_of(name) {
+            out.rule(pattern, key, element, name, convert);
+        }
     }
+
     if let (Some(full), Some(rule)) = (full, out.rules.get_mut(pattern)) {
         rule.insert("full".into(), full.into());
+    }
+}
+
+fn size_limit(text: &str) -> Result<toml::Value, &'static str> {
+    let limit = size(text)?;
+    if limit.as_integer() == Some(0) { Err("a limit of 0 would admit no message") } else { Ok(limit) }
+}
+
+/// Artemis deletes a queue in the second scan that finds its delay over, and never if it does not scan.
+fn auto_delete(pattern: &str, hierarchy: &Hierarchy<'_>, scan_period_ms: Option<i64>, out: &mut Output<'_>) {
+    const SWITCH: &str = "auto-delete-queues";
+    const DELAY: &str = "auto-delete-queues-delay";
+
+    let own = hierarchy.0[0];
+    if !own.has(SWITCH) && !own.has(DELAY) {
+        return;
+    }
+
+    let is_enabled = hierarchy.source_of(SWITCH).is_some_and(|element| element.is(SWITCH, "true"));
+    let delay_ms = hierarchy.source_of(DELAY).map_or(Some(0), |element| element.number(DELAY, 0));
+    match (delay_ms, scan_period_ms) {
+        (Some(delay_ms), Some(period_ms @ 1..)) if is_enabled => {
+            out.put_rule(pattern, "auto_delete", true);
+            out.put_rule(pattern, "auto_delete_delay_ms", duration(delay_ms.max(0).saturating_add(period_ms)));
+        }
+        _ => out.put_rule(pattern, "auto_delete", false),
     }
 }
 
@@ -126,9 +207,14 @@ fn queue(queue: Element<'_>, address: &Item<'_>, is_multicast: bool, out: &mut O
     fields.extend(out.setting("#", "last_value_key", queue.get("last-value-key"), text));
     fields.extend(out.setting("#", "exclusive", queue.get("exclusive"), flag));
     if let Some(limit) =
-        out.setting("#", "max_messages", queue.get("ring-size").filter(|item| item.text != "-1"), count)
+        out.setting("#", "max_messages", queue.get("ring-size").filter(|item| item.text != "-1"), size_limit)
     {
-        fields.extend([limit, ("full".into(), "drop-oldest".into())]);
+        fields.extend([limit, ("full".into(), "drop-oldest".into()), ("limit_ready_only".into(), true.into())]);
+
+        // At the byte limit of an address, Artemis blocks or rejects. The ring would drop instead.
+        if out.rules.values().any(|rule| rule.get("max_bytes").is_some_and(toml::Value::is_integer)) {
+            fields.insert("max_bytes".into(), "none".into());
+        }
     }
     let filter = queue.all("filter").pop().map(|filter| filter.get("string").map(|item| Filter::parse(&item.text)));
     let is_usable = |filter: &Filter| {

@@ -1,18 +1,33 @@
 //! `activemq.xml`.
 
-use crate::output::{Convert, Output, count, factor, flag, integer, millis, size, table, text};
+use crate::output::{Convert, Output, count, duration, factor, flag, integer, millis, size, table, text};
 use crate::reasons;
 use crate::source::Element;
 use toml::{Table, Value};
 
 const RECOVERY: &str = "subscriptionRecoveryPolicy";
 const DEAD_LETTERS: &str = "ActiveMQ.DLQ";
+const ALSO_FOR_TOPICS: &str = "it is translated, but also applies to the subscriptions of matching topics";
+/// The default of `inactiveTimeoutBeforeGC`.
+const INACTIVE_TIMEOUT_MS: i64 = 60_000;
+/// The default of `initialRedeliveryDelay` and of `redeliveryDelay`.
+const REDELIVERY_DELAY_MS: i64 = 1_000;
+
+/// An entry of a destination map that applies to queues.
+struct Entry<'a> {
+    pattern: String,
+    element: Element<'a>,
+    /// It applies to topics too.
+    is_default: bool,
+}
 
 pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     // Classic leaves the limit of redeliveries to its client.
     *out.section("queues") =
         table([("dead_letter", DEAD_LETTERS.into()), ("expiry", DEAD_LETTERS.into()), ("delivery_limit", 0.into())]);
     out.rules.insert("#".into(), table([("prioritized", false.into())]));
+    // Classic lets a branch stay open for any time.
+    out.section("transactions").insert("branch_timeout_ms".into(), 0.into());
     broker.get("id");
     ["persistent", "schedulerSupport", "useVirtualTopics"].into_iter().for_each(|name| broker.expect(name, "true"));
     out.set("broker", "name", broker.get("brokerName"), text);
@@ -31,12 +46,16 @@ pub(crate) fn translate(broker: Element<'_>, out: &mut Output<'_>) {
     retention(broker, out);
     crate::forwarding::composites(broker, out);
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
-        for (pattern, policy) in entries(map, "redeliveryPolicyEntries", "redeliveryPolicy") {
-            redelivery(policy, &pattern, out);
+        for entry in entries(map, "redeliveryPolicyEntries", "redeliveryPolicy") {
+            let settings = redelivery(entry.element, out);
+            out.rules.entry(entry.pattern).or_default().extend(settings);
+            if !entry.is_default {
+                entry.element.omit_part("queue", ALSO_FOR_TOPICS);
+            }
         }
     }
     for plugin in broker.all("plugins/timeStampingBrokerPlugin") {
-        out.rule("#", "ttl_ms", plugin.get("zeroExpirationOverride"), millis);
+        out.rule("#", "ttl_ms", plugin, "zeroExpirationOverride", millis);
     }
 }
 
@@ -56,70 +75,118 @@ fn listener(connector: Element<'_>, out: &mut Output<'_>) {
     options.iter().for_each(|(name, option)| option.omit(reasons::of(name)));
 }
 
-/// Returns the entries of a destination map that apply to queues, with their patterns.
-fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<(String, Element<'a>)> {
-    let listed = map.all(&format!("{list}/{name}")).into_iter().filter_map(|entry| {
-        if entry.get("topic").is_some() {
-            if !entry.all(RECOVERY).is_empty() {
-                return None;
+/// Returns the entries of a destination map that apply to queues, the default one first.
+fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
+    let defaults = map.all(&format!("defaultEntry/{name}")).into_iter();
+    let mut entries = Vec::from_iter(defaults.map(|element| Entry { pattern: "#".into(), element, is_default: true }));
+
+    for element in map.all(&format!("{list}/{name}")) {
+        if element.get("topic").is_some() {
+            if element.all(RECOVERY).is_empty() {
+                element.omit(
+                    "a pattern applies to queues and topics alike, so only the entries for queues are translated",
+                );
             }
-            entry.omit("a pattern applies to queues and topics alike, so only the entries for queues are translated");
-            return None;
+            continue;
         }
-        Some((entry.require("queue")?.text.replace('>', "#"), entry))
-    });
-    map.all(&format!("defaultEntry/{name}")).into_iter().map(|entry| ("#".into(), entry)).chain(listed).collect()
+
+        let Some(queue) = element.require("queue") else { continue };
+        let pattern = queue.text.replace('>', "#");
+        if Output::accepts_pattern(element, &pattern) {
+            entries.push(Entry { pattern, element, is_default: false });
+        }
+    }
+    entries
 }
 
 fn policies(broker: Element<'_>, out: &mut Output<'_>) {
-    let purges = broker
-        .get("schedulePeriodForDestinationPurge")
-        .is_some_and(|period| integer(&period.text).is_ok_and(|ms| ms > 0));
+    let purge_period_ms = broker.number("schedulePeriodForDestinationPurge", 0);
+    let has_topic_entries =
+        broker.all("destinationPolicy/policyMap/policyEntries/policyEntry").iter().any(|entry| entry.has("topic"));
     let maps = broker.all("destinationPolicy/policyMap");
     let all = Vec::from_iter(maps.into_iter().flat_map(|map| entries(map, "policyEntries", "policyEntry")));
-    for (pattern, entry) in &all {
-        out.rule(pattern, "prioritized", entry.get("prioritizedMessages"), flag);
-        out.rule(pattern, "exclusive", entry.get("allConsumersExclusiveByDefault"), flag);
-        out.rule(pattern, "auto_delete", entry.get("gcInactiveDestinations").filter(|_| purges), flag);
-        out.rule(
-            pattern,
-            "auto_delete_delay_ms",
-            entry.get("inactiveTimeoutBeforeGC").or(entry.get("inactiveTimoutBeforeGC")),
-            millis,
-        );
-        for strategy in entry.all("deadLetterStrategy/individualDeadLetterStrategy") {
-            let prefix = strategy.get("queuePrefix").map_or(format!("{DEAD_LETTERS}.Queue."), |item| item.text);
-            let name = prefix + pattern + &strategy.get("queueSuffix").map(|item| item.text).unwrap_or_default();
-            if pattern.contains(['*', '#', ',']) {
-                strategy.omit(format!(
-                    "a pattern has one dead-letter queue, so these queues use {DEAD_LETTERS}; set dead_letter for each"
-                ));
-            } else {
-                strategy.expect("useQueueForQueueMessages", "true");
-                dead_letters(strategy, pattern, name, out);
-            }
-        }
-        for strategy in entry.all("deadLetterStrategy/sharedDeadLetterStrategy") {
-            let name = strategy.all("deadLetterQueue/queue").pop().and_then(|queue| queue.require("physicalName"));
-            dead_letters(strategy, pattern, name.map_or(DEAD_LETTERS.into(), |item| item.text), out);
-        }
-    }
+
     // Classic applies only the most specific entry, while these patterns inherit from each other.
-    let (name, no) = (Value::from(DEAD_LETTERS), Value::from(false));
-    for (key, default) in [
+    let name = Value::from(DEAD_LETTERS);
+    let no = Value::from(false);
+    let defaults = [
         ("dead_letter", &name),
         ("expiry", &name),
         ("discard_expired", &no),
         ("exclusive", &no),
         ("auto_delete", &no),
         ("prioritized", &no),
-    ] {
-        if out.rules.values().any(|rule| rule.get(key).is_some_and(|value| value != default)) {
-            all.iter().for_each(|(pattern, _)| {
-                _ = out.rules.entry(pattern.clone()).or_default().entry(key).or_insert(default.clone())
-            });
+    ];
+
+    for entry in &all {
+        // An entry for `>` replaces the default entry.
+        if let Some(rule) = out.rules.get_mut(&entry.pattern) {
+            for (key, default) in defaults {
+                if let Some(value) = rule.get_mut(key) {
+                    value.clone_from(default);
+                }
+            }
+        }
+        policy(entry, purge_period_ms, out);
+
+        let discards = out.rules.get(&entry.pattern).and_then(|rule| rule.get("discard_expired")) == Some(&true.into());
+        if discards && (!entry.is_default || has_topic_entries) {
+            entry.element.omit_part("processExpired", ALSO_FOR_TOPICS);
         }
     }
+
+    for (key, default) in defaults {
+        if out.rules.values().any(|rule| rule.get(key).is_some_and(|value| value != default)) {
+            for entry in &all {
+                out.rules.entry(entry.pattern.clone()).or_default().entry(key).or_insert(default.clone());
+            }
+        }
+    }
+}
+
+fn policy(Entry { pattern, element, .. }: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>) {
+    out.rule(pattern, "prioritized", *element, "prioritizedMessages", flag);
+    out.rule(pattern, "exclusive", *element, "allConsumersExclusiveByDefault", flag);
+
+    if let Some(delay_ms) = deletion_delay_ms(*element, purge_period_ms) {
+        out.put_rule(pattern, "auto_delete", true);
+        out.put_rule(pattern, "auto_delete_delay_ms", duration(delay_ms));
+    }
+
+    for strategy in element.all("deadLetterStrategy/individualDeadLetterStrategy") {
+        let prefix = strategy.get("queuePrefix").map_or(format!("{DEAD_LETTERS}.Queue."), |item| item.text);
+        let name = prefix + pattern + &strategy.get("queueSuffix").map(|item| item.text).unwrap_or_default();
+        if pattern.contains(['*', '#', ',']) {
+            strategy.omit(format!(
+                "a pattern has one dead-letter queue, so these queues use {DEAD_LETTERS}; set dead_letter for each"
+            ));
+        } else {
+            strategy.expect("useQueueForQueueMessages", "true");
+            dead_letters(strategy, pattern, name, out);
+        }
+    }
+
+    for strategy in element.all("deadLetterStrategy/sharedDeadLetterStrategy") {
+        let name = strategy.all("deadLetterQueue/queue").pop().and_then(|queue| queue.require("physicalName"));
+        dead_letters(strategy, pattern, name.map_or(DEAD_LETTERS.into(), |item| item.text), out);
+    }
+}
+
+/// Returns the shortest time after which Classic deletes an unused destination, if it ever does.
+///
+/// One purge marks the destination, and the first purge after the timeout deletes it.
+fn deletion_delay_ms(entry: Element<'_>, purge_period_ms: Option<i64>) -> Option<i64> {
+    let is_enabled = entry.is("gcInactiveDestinations", "true");
+    // Classic also accepts a misspelled name.
+    let name = if entry.has("inactiveTimeoutBeforeGC") { "inactiveTimeoutBeforeGC" } else { "inactiveTimoutBeforeGC" };
+    let timeout_ms = entry.number(name, INACTIVE_TIMEOUT_MS)?;
+    let period_ms = purge_period_ms?;
+    if !is_enabled || timeout_ms <= 0 || period_ms <= 0 {
+        return None;
+    }
+
+    let purges = (timeout_ms - 1) / period_ms + 1;
+    Some(purges.saturating_mul(period_ms))
 }
 
 fn retention(broker: Element<'_>, out: &mut Output<'_>) {
@@ -130,7 +197,7 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
         for (kind, default) in [("lastImage", 1), ("fixedCount", 100)] {
             for policy in entry.all(&format!("{RECOVERY}/{kind}SubscriptionRecoveryPolicy")) {
                 out.rules.entry(pattern.clone()).or_default().insert("retroactive_messages".into(), default.into());
-                out.rule(&pattern, "retroactive_messages", policy.get("maximumSize"), count);
+                out.rule(&pattern, "retroactive_messages", policy, "maximumSize", count);
             }
         }
     }
@@ -138,37 +205,41 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
 
 fn dead_letters(strategy: Element<'_>, pattern: &str, queue: String, out: &mut Output<'_>) {
     strategy.expect("processNonPersistent", "true");
-    out.rule(pattern, "discard_expired", strategy.get("processExpired"), |text| {
-        Ok((flag(text)? == false.into()).into())
-    });
+    out.rule(pattern, "discard_expired", strategy, "processExpired", |text| Ok((flag(text)? == false.into()).into()));
     out.rules
         .entry(pattern.into())
         .or_default()
         .extend(table([("dead_letter", queue.clone().into()), ("expiry", queue.into())]));
 }
 
-fn redelivery(policy: Element<'_>, pattern: &str, out: &mut Output<'_>) {
+/// Returns every setting of a redelivery policy, so that it inherits none from another pattern.
+fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
+    let delay_ms = |name| policy.number(name, REDELIVERY_DELAY_MS).unwrap_or(REDELIVERY_DELAY_MS);
+    let initial_ms = delay_ms("initialRedeliveryDelay");
+    let later_ms = delay_ms("redeliveryDelay");
     let backs_off = policy.is("useExponentialBackOff", "true");
-    let multiplier = if backs_off { 5 } else { 1 };
-    let defaults = [
-        ("max_deliveries", 7.into()),
-        ("redelivery_delay_ms", "1s".into()),
-        ("redelivery_multiplier", multiplier.into()),
-    ];
-    out.rules.entry(pattern.into()).or_default().extend(table(defaults));
+
+    // There is one delay here, and without any, a message that the client gives up would get no further attempt.
+    let first_ms = if backs_off && initial_ms > 0 { initial_ms } else { initial_ms.max(later_ms).max(1) };
+    let longest_ms = match policy.number("maximumRedeliveryDelay", -1) {
+        _ if !backs_off => first_ms,
+        Some(limit_ms @ 0..) => limit_ms.max(later_ms).max(first_ms),
+        _ => i64::MAX,
+    };
+
+    // An unusable number of attempts stands for no limit.
+    let mut settings = table([
+        ("max_deliveries", if policy.has("maximumRedeliveries") { 0 } else { 7 }.into()),
+        ("redelivery_delay_ms", duration(first_ms)),
+        ("max_redelivery_delay_ms", duration(longest_ms)),
+        ("redelivery_multiplier", if backs_off { 5 } else { 1 }.into()),
+    ]);
+
     let deliveries: Convert = |text| Ok(integer(text)?.saturating_add(1).max(0).into());
-    out.rule(pattern, "max_deliveries", policy.get("maximumRedeliveries"), deliveries);
-    out.rule(
-        pattern,
-        "redelivery_delay_ms",
-        policy.get("initialRedeliveryDelay").or_else(|| policy.get("redeliveryDelay")),
-        millis,
-    );
-    out.rule(pattern, "redelivery_multiplier", policy.get("backOffMultiplier").filter(|_| backs_off), factor);
-    out.rule(
-        pattern,
-        "max_redelivery_delay_ms",
-        policy.get("maximumRedeliveryDelay").filter(|item| item.text != "-1"),
-        millis,
-    );
+    settings.extend(out.setting("#", "max_deliveries", policy.get("maximumRedeliveries"), deliveries));
+    let multiplier = policy.get("backOffMultiplier");
+    if backs_off {
+        settings.extend(out.setting("#", "redelivery_multiplier", multiplier, factor));
+    }
+    settings
 }

@@ -1,8 +1,8 @@
 //! The two TOML documents. A value goes in only if the broker would accept it.
 
 use crate::Check;
-use crate::source::Item;
-use packhorse_model::QueueName;
+use crate::source::{Element, Item};
+use packhorse_model::{MAX_DURATION_MS, Pattern, QueueName};
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
@@ -27,7 +27,23 @@ pub(crate) fn count(text: &str) -> Result<Value, &'static str> {
 }
 
 pub(crate) fn millis(text: &str) -> Result<Value, &'static str> {
-    Ok(format!("{}ms", integer(text)?.max(0)).into())
+    integer(text).map(duration)
+}
+
+pub(crate) fn duration(ms: i64) -> Value {
+    format!("{}ms", ms.clamp(0, MAX_DURATION_MS.cast_signed())).into()
+}
+
+/// Returns the value with which an address setting limits nothing, if the setting is a limit.
+fn lifted(key: &str) -> Option<Value> {
+    match key {
+        "max_bytes" | "max_messages" => Some("none".into()),
+        "max_deliveries" => Some(0.into()),
+        "ttl_ms" => Some(duration(0)),
+        "last_value_key" => Some("".into()),
+        "auto_delete" | "discard_expired" => Some(false.into()),
+        _ => None,
+    }
 }
 
 pub(crate) fn factor(text: &str) -> Result<Value, &'static str> {
@@ -109,9 +125,33 @@ impl<'a> Output<'a> {
         ))
     }
 
-    pub(crate) fn rule(&mut self, pattern: &str, key: &str, item: Option<Item<'_>>, convert: Convert) {
-        if let Some((key, value)) = self.setting(pattern, key, item, convert) {
-            self.rules.entry(pattern.into()).or_default().insert(key, value);
+    /// Returns whether a pattern has a counterpart. Otherwise its element is listed.
+    pub(crate) fn accepts_pattern(element: Element<'_>, pattern: &str) -> bool {
+        let parsed = pattern.split(',').try_for_each(|part| Pattern::new(part.trim()).map(drop));
+        parsed.map_err(|why| element.omit(why.to_string())).is_ok()
+    }
+
+    pub(crate) fn put_rule(&mut self, pattern: &str, key: &str, value: impl Into<Value>) {
+        self.rules.entry(pattern.into()).or_default().insert(key.into(), value.into());
+    }
+
+    /// Translates the attribute or child `name` into an address setting.
+    ///
+    /// A limit with an unusable value is lifted, because the default or a more general pattern may be stricter.
+    pub(crate) fn rule(
+        &mut self,
+        pattern: &str,
+        key: &str,
+        element: Element<'_>,
+        name: &'static str,
+        convert: Convert,
+    ) {
+        if let Some((_, value)) = self.setting(pattern, key, element.get(name), convert) {
+            self.put_rule(pattern, key, value);
+        } else if element.has(name)
+            && let Some(value) = lifted(key)
+        {
+            self.put_rule(pattern, key, value);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The XML file, and which parts of it have been read.
 
+use crate::output::integer;
 use crate::{Omission, reasons};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use roxmltree::{Document, Node};
@@ -141,6 +142,21 @@ impl<'a> Element<'a> {
             Some(text) => self.item(name, text),
             None => self.all(name).pop()?.text(),
         }
+    }
+
+    /// Returns whether the attribute or child exists, even if its value is unusable.
+    pub(crate) fn has(self, name: &str) -> bool {
+        self.node.has_attribute(name) || self.node.children().any(|node| node.tag_name().name() == name)
+    }
+
+    /// Returns a whole number, or `default` if it is absent. One that is unusable is listed, and gives `None`.
+    pub(crate) fn number(self, name: &'static str, default: i64) -> Option<i64> {
+        if !self.has(name) {
+            return Some(default);
+        }
+
+        let item = self.get(name)?;
+        integer(&item.text).map_err(|why| item.omit(why)).ok()
     }
 
     /// As [`Element::get`], for a value without which the whole element is omitted.

@@ -23,6 +23,7 @@ fn a_classic_policy_inherits_nothing_and_no_secret_is_listed() {
     let expected = toml! {
         openwire = { listen = ["[::1]:7"] }
         queues = { dead_letter = "ActiveMQ.DLQ", expiry = "ActiveMQ.DLQ", delivery_limit = 0 }
+        transactions = { branch_timeout_ms = 0 }
         address = [{ "match" = "#", exclusive = true, prioritized = false }, { "match" = "a.#", exclusive = false }]
     };
     assert_eq!(translation.configuration.parse::<Table>().unwrap(), expected);

@@ -11,6 +11,7 @@ mod providers;
 mod rabbitmq;
 mod targets;
 mod transfer;
+mod translation;
 
 use crate::common::Broker;
 use crate::manual::words;
