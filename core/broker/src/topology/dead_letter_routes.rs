@@ -66,8 +66,13 @@ impl Declarer {
         }
     }
 
-    fn has_lost_right(&self, access: &Access, target: &str) -> bool {
-        self.user.principal(access).is_some_and(|user| !access.rights(&user, target).contains(Right::Send))
+    fn has_lost_right(&self, access: &Access, target: &str, is_exchange: bool) -> bool {
+        let Some(user) = self.user.principal(access) else { return false };
+        if is_exchange {
+            access.authorize_route(&user, target).is_err()
+        } else {
+            !access.rights(&user, target).contains(Right::Send)
+        }
     }
 }
 
@@ -80,7 +85,12 @@ fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern
 
     let mut patterns = Vec::new();
     for (pattern, rights) in account.effective_permissions() {
-        if rights.contains(Right::Send) && split_host(pattern.as_str()).0 == prefix {
+        let (host, local) = split_host(pattern.as_str());
+        if rights.contains(Right::Send) && host == prefix {
+            // The default exchange leads to every queue.
+            if local == "amq.default" {
+                return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+            }
             patterns.push(pattern);
         }
     }
@@ -140,7 +150,7 @@ impl Topology {
             ("", None) => return DeadLetterRoute::ByRoutingKey(declarers.to_vec()),
             ("", Some(target)) | (target, _) => [split_host(queue).0, target].concat(),
         };
-        if declarers.iter().all(|declarer| declarer.has_lost_right(access, &target)) {
+        if declarers.iter().all(|declarer| declarer.has_lost_right(access, &target, !exchange.is_empty())) {
             return DeadLetterRoute::Denied;
         }
         allowed

@@ -214,10 +214,13 @@ impl Task {
 fn authorize_route(broker: &Broker<'_>, user: &Principal, name: &str, declared: &DeclaredQueue) -> Result<(), Error> {
     let Some((exchange, key)) = declared.dead_letter_route() else { return Ok(()) };
     let (prefix, local) = split_host(name);
-    let target = if exchange.is_empty() { key.unwrap_or(local) } else { exchange };
 
     broker.cx.access.authorize(user, Right::Receive, name)?;
-    broker.cx.access.authorize(user, Right::Send, &[prefix, target].concat())?;
+    if exchange.is_empty() {
+        broker.cx.access.authorize(user, Right::Send, &[prefix, key.unwrap_or(local)].concat())?;
+    } else {
+        broker.cx.access.authorize_route(user, &[prefix, exchange].concat())?;
+    }
     Ok(())
 }
 
