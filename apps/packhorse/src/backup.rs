@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub(crate) struct Backup {
-    /// New or empty directory on this machine; to restore, serve a copy of it with --data
+    /// New or empty directory on this machine; to restore, serve a copy of it with --data, and start its bridges
     dir: PathBuf,
     #[command(flatten)]
     online: Online,

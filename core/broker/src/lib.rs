@@ -68,7 +68,7 @@ pub use node::Node;
 pub use options::Options;
 pub use options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer, HostPort, LaneOptions,
-    NetworkOptions, Secret, Window,
+    NetworkOptions, RestoreOptions, Secret, Window,
 };
 pub use packhorse_access::Verdict;
 pub use packhorse_model::{OnFull, QueueLimits};

@@ -4,7 +4,7 @@ mod network;
 
 pub use network::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer, HostPort, LaneOptions,
-    NetworkOptions, Secret,
+    NetworkOptions, RestoreOptions, Secret,
 };
 
 pub use packhorse_queue::Window;

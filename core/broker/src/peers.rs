@@ -19,6 +19,7 @@ mod records;
 mod remote_bridges;
 mod removal;
 mod reports;
+mod restore;
 mod users;
 
 use crate::command::Stall;
@@ -76,6 +77,8 @@ pub(crate) struct Peers {
     /// While draining: the bridges whose queues stay on this node.
     retaining: Arc<[Terms]>,
     stopping: bool,
+    /// Whether this run has logged what a restore keeps from connecting.
+    has_checked_restore: bool,
     /// When [`Peers::tick`] is due, in monotonic milliseconds.
     due_ms: Option<u64>,
 }
@@ -181,6 +184,7 @@ impl Peers {
 
     fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
         self.update_admission(cx);
+        self.update_restore(cx);
         self.update_removal(cx);
         self.place_bridges(cx);
         // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
@@ -199,9 +203,10 @@ impl Peers {
     }
 
     fn plan_dials(&mut self, cx: &Context) {
-        let bridges =
-            self.bridges.all(cx).into_values().filter(|bridge| bridge.enabled && self.readiness.may_run_bridges());
-        let bridges = bridges.map(|bridge| (DialPlan::Bridge(bridge.into()), None));
+        let mut bridges = self.bridges.all(cx);
+        bridges.retain(|_, bridge| bridge.enabled && !self.is_held(bridge) && self.readiness.may_run_bridges());
+
+        let bridges = bridges.into_values().map(|bridge| (DialPlan::Bridge(bridge.into()), None));
         let wanted = bridges.chain(self.nodes_to_dial(cx)).filter(|_| !self.stopping);
         self.dials.replace(wanted);
     }

@@ -125,6 +125,7 @@ impl Destination {
                 Frame::Begin(_) => return Err(unexpected()),
             }
         }
+        self.mark_as_backup()?;
         self.finish(users.as_deref())?;
         Ok(written)
     }

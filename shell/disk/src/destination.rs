@@ -113,7 +113,8 @@ impl Destination {
             if Dir::ALL.iter().any(|dir| dir.path() == name) {
                 fs::remove_dir_all(path)?;
             } else if path != store
-                && (FileName::parse(Dir::Root, &name).is_some() || ["LOCK", USERS_FILE].contains(&&*name))
+                && (FileName::parse(Dir::Root, &name).is_some()
+                    || ["LOCK", USERS_FILE, crate::restored::NAME].contains(&&*name))
             {
                 fs::remove_file(path)?;
             }

@@ -12,6 +12,7 @@ mod lock;
 mod migration;
 mod read_only;
 mod repair;
+mod restored;
 mod store;
 
 pub use descriptors::descriptor_budget;
@@ -26,6 +27,7 @@ pub use packhorse_journal::{
     Checkpoints, Compaction, JournalError as OpenError, Paging, Safeguards, check_segment_bytes,
 };
 pub use repair::StoppedStore;
+pub use restored::backup_id;
 pub use store::{
     Backup, BackupRefusal, DiskStore, Maintenance, OpenOptions, OpenReport, Scrub, ScrubReport, ShardStore,
 };

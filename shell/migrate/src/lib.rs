@@ -103,7 +103,8 @@ fn copy(
     copy_users(source, target, stale.is_some_and(|stale| stale.phase == Phase::Sealed), report)?;
     target.record(migration)?;
 
-    let snapshot = Snapshot::read(&mut original);
+    let mut snapshot = Snapshot::read(&mut original);
+    snapshot.prepare_move(source.backup_id()?.as_deref());
     let mut importer = Importer::begin(Target::new(target.open(Some(original.predecessor()))?), &snapshot.facts)?;
     let (digest, tally) = export::walk(&mut original, &snapshot, &mut |item, tally| {
         report(Progress::Copying(tally));

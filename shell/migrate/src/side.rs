@@ -122,6 +122,12 @@ impl Side {
         })
     }
 
+    pub(crate) fn backup_id(&self) -> Result<Option<String>, Error> {
+        let Side::Journal(dir) = self else { return Ok(None) };
+        packhorse_disk::backup_id(dir.path())
+            .map_err(|error| ErrorKind::Failed.error(format!("cannot read {}/BACKUP: {error}", dir.path().display())))
+    }
+
     pub(crate) fn users(&self) -> Result<Option<String>, Error> {
         let path = match self {
             Side::Journal(dir) => dir.path().join(USERS_FILE),

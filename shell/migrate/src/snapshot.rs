@@ -2,7 +2,7 @@
 
 use crate::session::Session;
 use packhorse_model::{QueueId, QueueName, TxnId};
-use packhorse_store::{Recovered, RecoveredEntry, RecoveredWork};
+use packhorse_store::{Meta, MetaKind, Recovered, RecoveredEntry, RecoveredWork};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -48,6 +48,22 @@ impl Snapshot {
             Recovered::BranchOp(op) => self.work.entry((op.txn, op.queue)).or_default().push(op.op),
             Recovered::Session(session) => self.facts.extend(session.latest_commits().map(Recovered::Session)),
             fact => self.facts.push(fact),
+        }
+    }
+
+    /// Keeps the move to another database from counting as a restore, unless the source is a `backup` that was never served.
+    ///
+    /// `docs/formats/node-life-cycle.md` describes the keys.
+    pub(crate) fn prepare_move(&mut self, backup: Option<&str>) {
+        let has_key = |fact: &Recovered, prefix: &str| matches!(fact, Recovered::Meta(meta) if meta.kind == MetaKind::NodeFact as u8 && meta.key.starts_with(prefix.as_bytes()));
+        self.facts.retain(|fact| !has_key(fact, "database:"));
+
+        if let Some(id) = backup
+            && !self.facts.iter().any(|fact| has_key(fact, &format!("backup:{id}")))
+        {
+            let value = Some(1_u16.to_be_bytes().to_vec().into());
+            let meta = Meta { kind: MetaKind::NodeFact as u8, key: "database:backup".into(), value };
+            self.facts.push(Recovered::Meta(Box::new(meta)));
         }
     }
 

@@ -33,12 +33,15 @@ impl Backend for JournalBackend {
         packhorse_disk::watch(crate::failpoints::probe);
         let dir = config.data.display().to_string();
         tracing::info!("reading the data directory {dir}");
+        let backup = packhorse_disk::backup_id(&config.data)
+            .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
         let last_exit = LastExit::read(&config.data);
         let crashed = last_exit == LastExit::Crashed || config.effective.flag("queues.count_kills_as_crashes");
         let exit = if crashed { UncleanExit::Crash } else { UncleanExit::Kill };
         let (store, mut handles, report) =
             DiskStore::open_since(context.origin(), &options(config), safeguards(config), context.waker(), exit)
                 .map_err(|error| exit_reason(&error, &dir))?;
+        context.services.network.set_backup(backup?);
         store.set_busy_poll(config.busy_poll());
         choose_flush_path(config, &store, &mut handles)?;
         store.observe_compaction(log_compaction);
@@ -165,7 +168,7 @@ fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
         );
     } else if last_exit == LastExit::Interrupted {
         tracing::info!(
-            "the previous run did not shut down gracefully and recorded no crash: messages that may have been in \
+            "the previous run did not shut down gracefully and recorded no crash during a delivery: messages that may have been in \
              flight are flagged as redelivered"
         );
     }

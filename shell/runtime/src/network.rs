@@ -29,11 +29,20 @@ pub(crate) fn options(effective: &Effective, listeners: &Reachable) -> Result<Ne
     options.bridges = effective.bridges.iter().map(BridgeTable::load).collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
     options.shares_users = options.cluster.is_some() && !crate::postgres::is_configured(effective);
+    options.restore.site = options.cluster.as_ref().map(|cluster| site(cluster, listeners));
+    options.restore.rejoin = effective.text("cluster.rejoin").into();
     options.lanes.return_delay_ms = effective.number("lanes.return_delay_ms");
     options.lanes.max_bounces = effective.number("lanes.max_bounces") as u8;
     options.lanes.reclaim_after_ms = effective.number("lanes.reclaim_after_ms");
     options.check().map_err(|error| Mistake(error.to_string()))?;
     Ok(options)
+}
+
+/// Describes where this node runs. While it runs, no other process has the same site.
+fn site(cluster: &Cluster, listeners: &Reachable) -> String {
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let advertised = cluster.advertise.clone().unwrap_or_default();
+    format!("{} {advertised} {:?} {:?}", machine.trim(), listeners.plain, listeners.tls)
 }
 
 pub(crate) fn cluster(effective: &Effective, listeners: &Reachable) -> Result<Option<Cluster>, Mistake> {

@@ -132,6 +132,7 @@ impl Backend for PostgresBackend {
         services.node.enter(Phase::Recovering);
         tracing::info!("holding node {:?} in {}, as run {}", services.node.name, self.database, lease.run());
 
+        services.network.set_database(lease.database_identity());
         let holder = Holder::start(&lease, services, Arc::clone(&self.launcher))?;
         let (store, handles, messages) = SqlStore::open(&lease, options(config, &lease, context), context.waker())
             .map_err(|error| holder.fail(error))?;

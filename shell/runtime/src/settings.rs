@@ -146,7 +146,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "queues.dead_letter", Kind::Text, Value::Text(broker().dead_letter_queue), "Default dead-letter queue, created when first needed";
     "queues.expiry", Kind::Text, text(packhorse_broker::Options::default().expiry_queue.as_str()), "Default expiry queue, created when first needed";
     "queues.discard_expired", Kind::Flag, Value::Flag(false), "Delete expired messages instead of moving them to the expiry queue";
-    "queues.count_kills_as_crashes", Kind::Flag, Value::Flag(false), "Count kills and power cuts, like panics and aborts, towards dead-lettering a message as broker-crash";
+    "queues.count_kills_as_crashes", Kind::Flag, Value::Flag(false), "Count kills, power cuts and all aborts, like crashes during a delivery, towards dead-lettering a message as broker-crash";
     "queues.duplicate_ids", Kind::Number(500_000), Value::Number(broker().duplicate_ids.max.into()), "Number of duplicate ids (_AMQ_DUPL_ID) that each queue remembers; 0 disables detection";
     "queues.duplicate_ids_keep_ms", Kind::Millis(1000, DAY_MS), Value::Number(broker().duplicate_ids.keep_ms), "How long a duplicate id is remembered";
     "limits.max_message_bytes", Kind::Bytes(1, 1 << 40), Value::Number(broker().max_message_bytes), "Maximum message size";
@@ -186,6 +186,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "cluster.ca_file", Kind::Text, text(""), "Authorities that sign the certificates of the nodes; empty for those of the system";
     "cluster.cert_file", Kind::Text, text(""), "Client certificate, for nodes whose listeners require one";
     "cluster.key_file", Kind::Text, text(""), "Key of cluster.cert_file";
+    "cluster.rejoin", Kind::Text, text(""), "Lets a restored node rejoin from another machine or address; the alarm `restored` shows the value";
     "cluster.redistribute", Kind::Flag, Value::Flag(true), "Send messages to consumers on other nodes";
     "cluster.redistribution_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(100), "How long a queue keeps its messages after its last local consumer has left";
     "lanes.return_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(LaneOptions::default().return_delay_ms), "Time without a local consumer before messages may return to a broker that they came from";

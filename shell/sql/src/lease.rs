@@ -42,6 +42,7 @@ struct Claim {
     duration: Duration,
     replication: Replication,
     rewind_accepted: SystemTime,
+    database_identity: String,
 }
 
 /// Times are in milliseconds since boot.
@@ -114,6 +115,11 @@ impl Lease {
     /// Returns whether the previous holder called [`Lease::record_crash`].
     pub fn previous_run_crashed(&self) -> bool {
         self.0.claim.previous_run_crashed
+    }
+
+    /// Returns a text that changes when a dump is loaded or a rewind is accepted, and that a failover keeps.
+    pub fn database_identity(&self) -> &str {
+        &self.0.claim.database_identity
     }
 
     /// Returns the time since the node's last block. It does not depend on any broker's wall clock.

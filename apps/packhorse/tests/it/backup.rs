@@ -141,3 +141,104 @@ fn an_unfinished_backup_is_removed_or_refused() {
             && !dir.path().join("new").exists()
     );
 }
+
+fn bridge_state(broker: &Broker, name: &str) -> serde_json::Value {
+    crate::common::get(&format!("http://{}", broker.http()), &format!("/api/v1/bridges/{name}"))["state"].take()
+}
+
+#[test]
+fn a_restored_backup_runs_no_bridge_until_it_is_started() {
+    let [source_dir, original_dir, drill_dir] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let source = Broker::start(source_dir.path(), &SMALL);
+    let original = Broker::start(original_dir.path(), &SMALL);
+    let peer = source.amqp();
+    original.done(&[
+        "bridge",
+        "add",
+        "in",
+        "--peer",
+        &peer,
+        "--include",
+        "q",
+        "--direction",
+        "pull",
+        "--protocol",
+        "amqp",
+    ]);
+    original.done(&["backup", drill_dir.path().join("data").to_str().unwrap()]);
+    original.kill();
+    source.done(&["send", "q", "x"]);
+
+    let drill = Broker::start(drill_dir.path(), &SMALL);
+    assert_eq!(bridge_state(&drill, "in"), "disabled");
+    assert!(drill.done(&["status"]).contains("packhorse bridge start in"));
+    drill.kill();
+
+    // The second start also has a bridge in its configuration.
+    let file = drill_dir.path().join("packhorse.toml");
+    fs::write(&file, format!("[[bridge]]\nname = 'out'\npeer = '{peer}'\ninclude = 'r'\n")).unwrap();
+    let flags = [SMALL[0], SMALL[1], "--config", file.to_str().unwrap()];
+    let drill = Broker::start(drill_dir.path(), &flags);
+    assert_eq!(["in", "out"].map(|name| bridge_state(&drill, name)), ["disabled"; 2]);
+    assert_eq!(source.queue("q")["depth"], 1);
+
+    drill.done(&["bridge", "start", "in"]);
+    assert_eq!(drill.done(&["receive", "q", "--count", "1", "--timeout", "2min"]), "x\n");
+    drill.kill();
+
+    let drill = Broker::start(drill_dir.path(), &flags);
+    wait_until("the started bridge is up again", || bridge_state(&drill, "in") == "up");
+    assert_eq!(bridge_state(&drill, "out"), "disabled");
+}
+
+fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
+    let seed = seed.map(Broker::amqp);
+    let name = if seed.is_some() { "b" } else { "a" };
+    let mut flags = vec!["--node", name, "--cluster", "shop", "--set", "cluster.secret=a secret of the cluster"];
+    flags.extend(seed.iter().flat_map(|seed| ["--join", seed]).chain(SMALL).chain(more.iter().copied()));
+
+    fs::create_dir_all(dir.join(node)).unwrap();
+    Broker::start(&dir.join(node), &flags)
+}
+
+fn readiness(broker: &Broker) -> String {
+    crate::common::get(&format!("http://{}", broker.http()), "/readyz")["code"].as_str().unwrap_or("ready").into()
+}
+
+fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
+    let broker = start(dir, node, seed, more);
+    wait_until("the node has joined", || readiness(&broker) == "ready");
+    broker
+}
+
+#[test]
+fn a_restored_node_rejoins_by_itself_only_at_its_own_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let a = joined(dir, "a", None, &[]);
+    let b = joined(dir, "b", Some(&a), &[]);
+    let address = b.amqp();
+    b.done(&["backup", dir.join("drill/data").to_str().unwrap()]);
+    b.kill();
+
+    for _ in 0..2 {
+        let drill = start(dir, "drill", Some(&a), &[]);
+        assert_eq!(readiness(&drill), "restored");
+        assert!(drill.done(&["status"]).contains("cluster.rejoin"));
+    }
+    joined(dir, "drill", Some(&a), &["--listen", &address]);
+}
+
+#[test]
+fn an_operator_can_let_a_restored_node_rejoin_elsewhere() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let a = joined(dir, "a", None, &[]);
+    let b = joined(dir, "b", Some(&a), &[]);
+    b.done(&["backup", dir.join("moved/data").to_str().unwrap()]);
+    b.kill();
+
+    let status = start(dir, "moved", Some(&a), &[]).done(&["status"]);
+    let setting = status.split([' ', '`']).find(|word| word.starts_with("cluster.rejoin=")).expect(&status);
+    joined(dir, "moved", Some(&a), &["--set", setting]);
+}

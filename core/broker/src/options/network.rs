@@ -10,6 +10,20 @@ use std::fmt;
 const MAX_PATTERNS: u64 = 10_000;
 const DAY_MS: u64 = 86_400_000;
 
+/// How a broker notices a restore, after which it runs no bridges and may stay out of its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the backup that the data directory began as. One that the store has not seen means a restore.
+    pub backup: Option<String>,
+    /// Identifies the database that holds the store. A change means a restore.
+    pub database: Option<String>,
+    /// The machine and the addresses of this node. At the site where it last ran, a restored node rejoins by itself.
+    pub site: Option<String>,
+    /// The id of the restore after which an operator lets the node rejoin at another site.
+    pub rejoin: String,
+}
+
 /// A password or shared secret. `Debug` hides it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
@@ -306,6 +320,8 @@ pub struct NetworkOptions {
     pub shares_users: bool,
     /// The other nodes of that database. Messages are kept for their subscriptions, also if they have never connected.
     pub other_nodes: Vec<OtherNode>,
+    /// What lets the broker notice that its store was restored from a backup.
+    pub restore: RestoreOptions,
 }
 
 /// A listener of another process. A client learns only of those that match its own use of TLS.

@@ -12,6 +12,10 @@ use std::sync::Arc;
 impl Peers {
     /// Returns the seeds, the nodes that have connected before, and those that peers are connected to.
     pub(super) fn nodes_to_dial(&self, cx: &Context) -> Vec<(DialPlan, Option<BrokerId>)> {
+        if self.apart_stall(cx).is_some() {
+            return Vec::new();
+        }
+
         let cluster = cx.network.cluster.clone().filter(|_| !self.facts.has(facts::FORGOTTEN));
         let Some(cluster) = cluster.map(Arc::new) else { return Vec::new() };
         let known = self.known_members(&cluster).filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));

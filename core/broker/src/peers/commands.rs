@@ -67,6 +67,7 @@ impl Peers {
                 } else {
                     self.bridges.switch(cx, &name, enabled);
                 }
+                self.set_started(cx, &name, enabled);
                 self.dials.retry_now();
                 cx.outbox.info(format!("bridge \"{name}\" {}", if enabled { "started" } else { "stopped" }));
                 Subject::Bridge { name, new: false }
@@ -115,6 +116,7 @@ impl Peers {
             ));
         }
         cx.outbox.info(format!("bridge \"{name}\" to {} {}", bridge.peer, if new { "added" } else { "replaced" }));
+        self.set_started(cx, &name, true);
         if self.shares_bridges() {
             placement::put(cx, bridge);
         } else {
@@ -137,6 +139,7 @@ impl Peers {
     pub(super) fn on_bridge_released(&mut self, cx: &mut Context, removal: &BridgeRemoval, discarded: u64) {
         self.bridges.remove(cx, &removal.name);
         placement::remove(cx, &removal.name);
+        self.set_started(cx, &removal.name, false);
         cx.outbox.info(format!("bridge \"{}\" removed", removal.name));
         let reply = if removal.force { NetworkReply::Discarded(discarded) } else { NetworkReply::Done };
         reply_when_replicated(cx, removal.id, reply);

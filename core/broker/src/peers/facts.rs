@@ -39,6 +39,21 @@ impl Facts {
         self.0.contains_key(name)
     }
 
+    /// Returns what follows `prefix` in the name of the first fact that begins with it.
+    pub(super) fn value_of(&self, prefix: &str) -> Option<&str> {
+        self.0.keys().find_map(|name| name.strip_prefix(prefix))
+    }
+
+    /// Removes the facts that begin with `prefix`, and adds one for `value`.
+    pub(super) fn replace(&mut self, cx: &mut Context, prefix: &str, value: Option<&str>) {
+        for name in Vec::from_iter(self.0.keys().filter(|name| name.starts_with(prefix)).cloned()) {
+            self.set(cx, &name, None);
+        }
+        if let Some(value) = value {
+            self.set(cx, &format!("{prefix}{value}"), Some(1));
+        }
+    }
+
     pub(super) fn set(&mut self, cx: &mut Context, name: &str, value: Option<u16>) {
         if self.0.remove(name) != value {
             cx.storage.set_meta(MetaKind::NodeFact, name.as_bytes().to_vec(), value.map(|value| value.encode()));

@@ -234,6 +234,9 @@ impl Peers {
         self.authenticate(cx, connection)?;
         let descends = |run: &u64| hello.lineage.descends_from(*run);
         let is_node = connection.opened.member.is_some();
+        if is_node && let Some(stall) = self.apart_stall(cx) {
+            return Err(stall);
+        }
         match self.known.get(&hello.broker) {
             _ if is_node && facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) => Err(removed()),
             _ if is_node && self.facts.has(facts::FORGOTTEN) => {

@@ -111,6 +111,7 @@ impl Peers {
 
     /// A refusal names no address, because readiness is public.
     pub(super) fn check_ready(&self, cx: &Context) -> Result<(), Refusal> {
+        self.check_not_apart(cx)?;
         let (code, detail) = match self.closure(cx) {
             Some(closure) => return Err(closure.refusal()),
             None if self.draining => ("draining", "this node is draining or drained; connect to another node"),

@@ -74,6 +74,9 @@ impl Peers {
         if !bridge.enabled {
             return (LinkState::Disabled, None);
         }
+        if self.is_held(bridge) {
+            return (LinkState::Disabled, Some(Peers::held_stall(bridge)));
+        }
         let key = DialKey::Bridge(bridge.name.clone());
         self.state(self.dials.get(&key), &|connection| connection.dial.as_ref() == Some(&key))
     }
@@ -98,7 +101,7 @@ impl Peers {
         BridgeReport {
             node: (cx.network.cluster.is_some() && !is_everywhere).then(|| cx.config.broker_name.clone()),
             from_config: bridges::configured(cx, &bridge.name).is_some(),
-            definition: Bridge { password: None, ..bridge },
+            definition: Bridge { password: None, enabled: bridge.enabled && !self.is_held(&bridge), ..bridge },
             state,
             stall: stall.or(lane_stall).or_else(|| pulls_nothing.then(|| Stall::new("not-found", hint))),
             protocol,
@@ -186,6 +189,7 @@ impl Peers {
             .or_else(|| self.conflict_alarm())
             .or_else(|| self.join_alarm(cx))
             .into_iter()
+            .chain(self.restore_alarms(cx))
             .chain(bridges)
             .chain(nodes)
             .chain(refusal)

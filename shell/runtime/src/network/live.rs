@@ -20,11 +20,15 @@ struct State {
     /// What waits for that shard.
     unposted: Vec<Post>,
     is_draining: bool,
+    backup: Option<String>,
+    database: Option<String>,
 }
 
 impl State {
     fn options(&self) -> NetworkOptions {
         let mut options = self.configured.clone();
+        options.restore.backup.clone_from(&self.backup);
+        options.restore.database.clone_from(&self.database);
         (self.amendment)(&mut options);
         options
     }
@@ -33,13 +37,30 @@ impl State {
 impl Network {
     pub(crate) fn new(settings: &Effective, listeners: Reachable) -> Result<Network, Mistake> {
         let configured = options(settings, &listeners)?;
-        let state =
-            State { configured, amendment: Box::new(|_| {}), shard: None, unposted: Vec::new(), is_draining: false };
+        let state = State {
+            configured,
+            amendment: Box::new(|_| {}),
+            shard: None,
+            unposted: Vec::new(),
+            is_draining: false,
+            backup: None,
+            database: None,
+        };
         Ok(Network { listeners, state: Mutex::new(state) })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("a panic ends the process")
+    }
+
+    /// Sets the id of the backup that the data directory began as, before the shards start.
+    pub(crate) fn set_backup(&self, id: Option<String>) {
+        self.state().backup = id;
+    }
+
+    /// Sets the identity of the database, before the shards start.
+    pub(crate) fn set_database(&self, identity: &str) {
+        self.state().database = Some(identity.into());
     }
 
     /// Returns the options to start with. Later changes go to `shard`.

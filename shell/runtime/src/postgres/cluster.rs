@@ -126,6 +126,7 @@ impl Profile {
         }
         if self.is_adopter {
             cluster.advertise = None;
+            options.restore.site = None;
         }
     }
 }

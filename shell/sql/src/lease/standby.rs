@@ -266,7 +266,9 @@ impl Candidate {
         let holder = self.attempt.filter(|attempt| node.get::<_, Option<Uuid>>("holder") == Some(*attempt));
         let holder = *self.attempt.insert(holder.unwrap_or_else(|| presence::holder_id(&self.connection)));
         let sql = "
-            SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed
+            SELECT won.run, won.first_block, previous.orderly IS NOT FALSE AS orderly, previous.crashed IS TRUE AS crashed,
+                (SELECT concat_ws('-', oid, meta.tableoid, extract(epoch FROM rewind_accepted))
+                    FROM pg_database, packhorse.meta WHERE datname = current_database()) AS identity
             FROM packhorse.claim($1, $2, $3, $4, $5, $6) won
             LEFT JOIN packhorse.run previous ON previous.node = $1 AND previous.run = won.run - 1";
         let replication = match self.replication {
@@ -298,6 +300,7 @@ impl Candidate {
             duration: self.options.duration,
             replication: self.replication,
             rewind_accepted: node.get("rewind_accepted"),
+            database_identity: won.get("identity"),
         };
         Lease::start(claim, first_block, sent_ms).map(Some)
     }

@@ -79,3 +79,26 @@ fn a_rewind_is_accepted_over_a_stale_lease_but_not_over_a_live_one() {
     site.server.query("UPDATE packhorse.meta SET version = 99, min_version = 99");
     assert_eq!(refused(offline(&site, &["user", "list"])).0, Some(65));
 }
+
+#[test]
+fn a_database_that_was_loaded_from_a_dump_runs_no_bridge() {
+    let Some(site) = Site::new() else { return };
+    let peer_dir = tempfile::tempdir().unwrap();
+    let peer = crate::common::Broker::start(peer_dir.path(), &[]);
+    let original = site.start();
+    original.done(&["bridge", "add", "out", "--peer", &peer.amqp(), "--include", "q", "--protocol", "amqp"]);
+    original.signal(rustix::process::Signal::TERM);
+    original.wait();
+
+    let dump = site.server.command("pg_dump").arg("packhorse").output().unwrap();
+    let file = site.dir.path().join("dump.sql");
+    std::fs::write(&file, dump.stdout).unwrap();
+    let url = site.server.create_database("drill");
+    let load = site.server.command("psql").args(["-Xq", "drill"]).stdin(std::fs::File::open(file).unwrap()).output();
+    assert!(load.unwrap().status.success());
+
+    let drill = site.spawn(&mut site.serve_at(&["--store", &url]));
+    assert!(drill.done(&["status"]).contains("packhorse bridge start out"));
+    drill.kill();
+    assert!(!site.start().done(&["status"]).contains("restored"));
+}
