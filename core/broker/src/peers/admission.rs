@@ -100,11 +100,17 @@ impl Peers {
 
     /// Sends the request and the answer that are due. They wait until this broker's users are in its catalog.
     pub(super) fn send_comparison_frames(&mut self, cx: &mut Context, session: SessionRef) {
+        let must_wait =
+            self.connections.get(&session).is_some_and(|connection| connection.comparison.to_answer.is_some())
+                && self.is_catching_up(cx);
         let Some(connection) = self.connections.get_mut(&session).filter(|_| cx.catalog.was_in_force()) else { return };
         if let Some(after) = connection.comparison.to_ask.take() {
             send(cx, session, Control::Compare { after });
         }
 
+        if must_wait {
+            return;
+        }
         let Some(after) = connection.comparison.to_answer.take() else { return };
         let answer = if self.is_new_node(cx) {
             Control::NothingToCompare
@@ -113,6 +119,13 @@ impl Peers {
             Control::Definitions { definitions, through, is_last }
         };
         send(cx, session, answer);
+    }
+
+    /// Returns whether this node is still reading the catalog of another, so that its own would show too little.
+    fn is_catching_up(&self, cx: &Context) -> bool {
+        let is_unread = |node: &Connection| node.is_accepted() && !node.is_caught_up && !node.is_legacy();
+        let mut nodes = self.connections.values().filter(|connection| connection.opened.member.is_some());
+        !cx.members.is_complete && nodes.any(is_unread)
     }
 
     fn is_new_node(&self, cx: &Context) -> bool {

@@ -2,10 +2,11 @@
 
 use super::life_cycle::readiness;
 use super::{A, B, C, unsubscribe_at};
-use crate::address_settings::{change, declaration};
+use crate::address_settings::{change, declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::topics::{GLOBAL, Sub, TOPIC, URGENT};
 use crate::world::{Mesh, address, meshes};
+use packhorse_broker::Command;
 
 const LIMIT: &str = "max_messages=4 full=drop-oldest";
 
@@ -134,5 +135,28 @@ fn what_one_side_has_deleted_earlier_stays_for_the_other() {
 
         assert_eq!(GLOBAL.take_at(mesh, B, "x"), [0, 1, 2]);
         assert_eq!(run(mesh, B, "send amq.direct own x +mandatory; send amq.direct theirs y +mandatory"), "");
+    });
+}
+
+#[test]
+fn a_new_node_does_not_carry_the_definitions_of_a_refused_broker_into_the_cluster() {
+    meshes(3, |mesh| {
+        join(mesh, A);
+        super::send(mesh, A, "q", (0..50).map(crate::world::Msg::new));
+        declare(&mut mesh[C], "q", LIMIT);
+        join(mesh, C);
+
+        mesh.options[B] = mesh.options[C].clone();
+        let cluster = mesh.options[B].network.cluster.as_mut().unwrap();
+        (cluster.seeds, cluster.advertise) = (vec![address(C), address(A)], Some(address(B)));
+        mesh.configure(B);
+        mesh.pass(15_000);
+
+        assert_eq!(mesh.depths("q"), [50, 0, 0]);
+        assert_stays_out(mesh, "queue \"q\"");
+
+        mesh.execute(C, Command::QueueDelete { name: "q".into(), force: false, by: None });
+        assert_joins(mesh);
+        assert_eq!(mesh.depths("q"), [50, 0, 0]);
     });
 }
