@@ -396,14 +396,27 @@ impl QueueSet {
                 Err(Error::new(ErrorKind::Locked, format!("the temporary destination {alias:?} exists")))
             }
             Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
-            _ => Ok(()),
+            _ => Ok(None),
         };
-        match reserved.and_then(|()| topology.define_temporary(cx, name, user.as_ref())) {
+
+        // The client must not give the name away before the reservation is durable, unless the disk is full.
+        let mut awaits_store = false;
+        if let Ok(Some(reservation)) = &reserved {
+            reservation.store(&mut cx.storage);
+            awaits_store = !cx.storage.pressure().low_space;
+        }
+
+        match reserved.and_then(|_| topology.define_temporary(cx, name, user.as_ref())) {
             Ok(queue) => {
                 let id = queue.id;
                 self.create(cx, topology, queue);
                 cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
-                cx.outbox.send(creator.shard, OpenStep::TemporaryCreated.of(creator));
+                let created = OpenStep::TemporaryCreated.of(creator);
+                if awaits_store {
+                    cx.send_when_durable(creator.shard, created);
+                } else {
+                    cx.outbox.send(creator.shard, created);
+                }
             }
             Err(error) => {
                 self.refused_creators.insert(creator);
@@ -413,8 +426,14 @@ impl QueueSet {
     }
 
     /// Reserves the connection id of a destination on another node, unless another user has that id here.
-    pub(crate) fn reserve_alias(&mut self, alias: &str, user: Option<&std::sync::Arc<str>>) {
-        _ = self.reserved_ids.reserve(alias, user);
+    pub(crate) fn reserve_alias(&mut self, cx: &mut Context, alias: &str, user: Option<&std::sync::Arc<str>>) {
+        if let Ok(Some(reservation)) = self.reserved_ids.reserve(alias, user) {
+            reservation.store(&mut cx.storage);
+        }
+    }
+
+    pub(crate) fn recover_reserved_id(&mut self, meta: &packhorse_store::Meta) {
+        self.reserved_ids.recover(meta);
     }
 
     /// Restores a redelivery delay, if its queue is on this shard.

@@ -402,6 +402,8 @@ impl Recovery {
                             }
                         }
                     }
+                    Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(&meta),
+                    Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => queues.recover_reserved_id(&meta),
                     Some(MetaKind::CatalogCursor) => cluster.recover_cursor(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
                     None => {}

@@ -50,6 +50,8 @@ meta_kinds! {
     CatalogCursor = 22,
     /// What the users file held when it was last compared with the catalog.
     UsersFile = 23,
+    /// A binding, declaration or exchange that another node has deleted with a queue which may stay in the cluster.
+    KeptRoute = 24,
     /// A fact about this node's place in its cluster. The key is its name.
     NodeFact = 29,
     /// Another node may hold messages that a queue has lent it. The key is the queue id and the broker id.
@@ -72,6 +74,8 @@ meta_kinds! {
     OrderedSession = 43,
     /// The time of a commit, from which the time to live of its messages counts.
     CommitTime = 47,
+    /// The user who has created temporary destinations under an id that a client chose.
+    ReservedId = 50,
     /// Marks a paused queue. The key is the queue id, and the value is the byte 1.
     Paused = 52,
     /// Only ever deleted, to remove a row from the store's outbox.

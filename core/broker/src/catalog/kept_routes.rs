@@ -1,6 +1,7 @@
 //! Keeps the declaration and the bindings of a queue that another node has deleted, until the queue goes here too.
 //!
-//! A node that still uses the queue defines it again, and must then define its routes again as well.
+//! A node that still uses the queue defines it again, and must then define its routes again as well. They are stored in
+//! the same batch as the tombstones that replace them, so a crash in between loses none.
 
 use super::{Catalog, Change, is_tombstone};
 use crate::mail::{DeclaredQueue, Exchange, ExchangeBinding, Kind};
@@ -8,6 +9,7 @@ use crate::storage::Storage;
 use bytes::Bytes;
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, SortedMap, SortedSet, host_of, split_host};
+use packhorse_store::{Meta, MetaKind};
 
 /// By the name of the queue.
 pub(super) type KeptRoutes = SortedMap<String, Vec<Route>>;
@@ -21,6 +23,10 @@ pub(super) struct Route {
 }
 
 impl Route {
+    fn stored_key(&self, queue: &str) -> Vec<u8> {
+        (queue, (self.kind as u8, self.name.as_str())).encode()
+    }
+
     fn binding(&self) -> Option<ExchangeBinding> {
         if self.kind == Kind::Binding { ExchangeBinding::decode(&self.value).ok() } else { None }
     }
@@ -107,11 +113,23 @@ impl Catalog {
         Some(Route { kind, name: new.name.clone(), value: self.value(kind, &new.name)?.clone() })
     }
 
-    fn keep_routes(&mut self, _storage: &mut Storage, queue: &str, routes: Vec<Route>) {
+    fn keep_routes(&mut self, storage: &mut Storage, queue: &str, routes: Vec<Route>) {
+        for route in &routes {
+            storage.set_meta(MetaKind::KeptRoute, route.stored_key(queue), Some(route.value.to_vec()));
+        }
         self.kept_routes.entry(queue.into()).or_default().extend(routes);
 
         // The queue may be gone already, and its service then drops the routes.
         self.reapply(Kind::Queue, queue);
+    }
+
+    pub(crate) fn recover_kept_route(&mut self, meta: &Meta) {
+        if let Ok((queue, (kind, name))) = <(String, (u8, String))>::decode(&meta.key)
+            && let Some(kind) = Kind::from_number(kind)
+        {
+            let value = meta.value.clone().unwrap_or_default();
+            self.kept_routes.entry(queue).or_default().push(Route { kind, name, value });
+        }
     }
 
     /// Defines the routes of a queue again, because it stays in the cluster.
@@ -124,8 +142,10 @@ impl Catalog {
     }
 
     /// Forgets the routes of a queue that is gone, or that another node has defined again.
-    pub(crate) fn drop_routes(&mut self, _storage: &mut Storage, queue: &str) {
-        self.kept_routes.remove(queue);
+    pub(crate) fn drop_routes(&mut self, storage: &mut Storage, queue: &str) {
+        for route in self.kept_routes.remove(queue).unwrap_or_default() {
+            storage.set_meta(MetaKind::KeptRoute, route.stored_key(queue), None);
+        }
     }
 
     /// Leaves out what has been defined anew, and the bindings of exchanges that stay deleted.

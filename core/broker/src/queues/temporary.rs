@@ -1,46 +1,98 @@
 //! Keeps one user from creating temporary destinations under the names of another.
 
 use crate::error::{Error, ErrorKind};
+use crate::storage::Storage;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{DuplicateId, SortedMap};
-use std::collections::VecDeque;
+use packhorse_store::{Meta, MetaKind};
 use std::sync::Arc;
 
 /// How many connection ids stay reserved for each user. The limit is per user, so that nobody can displace another's.
 const RESERVED_PER_USER: usize = 1024;
+/// Beyond this many ids of all users, the user with the most loses one.
+const RESERVED_IN_ALL: usize = 1 << 17;
 
 /// Registry only: the user of each connection id under which temporary destinations were created.
 ///
 /// A name that a client chooses is its connection id and a number, and message ids reveal the former. Without this table,
 /// another user could log in under that id while its client is away, create the destination again and get its replies.
+/// The table is stored, because all clients are away after a restart.
 #[derive(Debug, Default)]
 pub(super) struct ReservedIds {
     users: SortedMap<DuplicateId, Arc<str>>,
-    /// Oldest first.
-    by_user: SortedMap<Arc<str>, VecDeque<DuplicateId>>,
+    /// Each user's ids by their serial numbers, and so oldest first.
+    by_user: SortedMap<Arc<str>, SortedMap<u64, DuplicateId>>,
+    next_serial: u64,
+}
+
+/// A new reservation, and the id that it displaces.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    id: DuplicateId,
+    serial: u64,
+    user: Arc<str>,
+    displaced: Option<DuplicateId>,
+}
+
+impl Reservation {
+    pub(super) fn store(&self, storage: &mut Storage) {
+        if let Some(displaced) = self.displaced {
+            storage.set_meta(MetaKind::ReservedId, displaced.0.encode(), None);
+        }
+        storage.set_meta(MetaKind::ReservedId, self.id.0.encode(), Some((self.serial, &*self.user).encode()));
+    }
 }
 
 impl ReservedIds {
-    /// Reserves the connection id in `alias` for `user`. Fails if it belongs to another user.
-    pub(super) fn reserve(&mut self, alias: &str, user: Option<&Arc<str>>) -> Result<(), Error> {
+    /// Reserves the connection id in `alias` for `user`, unless that user has it. Fails if it belongs to another user.
+    pub(super) fn reserve(&mut self, alias: &str, user: Option<&Arc<str>>) -> Result<Option<Reservation>, Error> {
         let id = DuplicateId::of(alias.rsplit_once(':').map_or(alias, |(id, _)| id).as_bytes());
-        match (self.users.get(&id).cloned(), user) {
-            (Some(holder), _) if Some(&holder) != user => {
+        match (self.users.get(&id), user) {
+            (Some(holder), _) if Some(holder) != user => {
                 let text = "another user has created temporary destinations under this connection id; use another id";
-                return Err(Error::new(ErrorKind::Unauthorized, text));
+                Err(Error::new(ErrorKind::Unauthorized, text))
             }
             (None, Some(user)) => {
-                let ids = self.by_user.entry(user.clone()).or_default();
-                if ids.len() == RESERVED_PER_USER
-                    && let Some(oldest) = ids.pop_front()
-                {
-                    self.users.remove(&oldest);
-                }
-                ids.push_back(id);
-                self.users.insert(id, user.clone());
+                let displaced = self.make_room(user);
+                let serial = self.next_serial;
+                self.insert(id, serial, user.clone());
+                Ok(Some(Reservation { id, serial, user: user.clone(), displaced }))
             }
-            _ => {}
+            _ => Ok(None),
         }
-        Ok(())
+    }
+
+    pub(super) fn recover(&mut self, meta: &Meta) {
+        if let Ok(id) = <[u8; 16]>::decode(&meta.key)
+            && let Ok((serial, user)) = <(u64, &str)>::decode(meta.value.as_deref().unwrap_or_default())
+        {
+            self.insert(DuplicateId(id), serial, user.into());
+        }
+    }
+
+    fn insert(&mut self, id: DuplicateId, serial: u64, user: Arc<str>) {
+        self.by_user.entry(user.clone()).or_default().insert(serial, id);
+        self.users.insert(id, user);
+        self.next_serial = self.next_serial.max(serial.saturating_add(1));
+    }
+
+    /// Ends a reservation if one more for `user` would exceed a limit, and returns its id.
+    fn make_room(&mut self, user: &Arc<str>) -> Option<DuplicateId> {
+        let loser = if self.by_user.get(user).is_some_and(|ids| ids.len() >= RESERVED_PER_USER) {
+            user.clone()
+        } else if self.users.len() >= RESERVED_IN_ALL {
+            self.by_user.iter().max_by_key(|(_, ids)| ids.len())?.0.clone()
+        } else {
+            return None;
+        };
+
+        let ids = self.by_user.get_mut(&loser)?;
+        let (_, oldest) = ids.pop_first()?;
+        if ids.is_empty() {
+            self.by_user.remove(&loser);
+        }
+        self.users.remove(&oldest);
+        Some(oldest)
     }
 }
 

@@ -184,7 +184,7 @@ impl TemporaryService<'_, '_> {
         let is_topic = Temporary::parse(name.as_str()).filter(|_| !links.temporaries.index.is_full())?.is_topic;
         let about = TemporaryInfo { is_topic, alias: alias.into(), name, creator: creator.map(Into::into), created_ms };
         if cx.shard() == REGISTRY && *about.alias != *about.name.as_str() {
-            queues.reserve_alias(&about.alias, about.creator.as_ref());
+            queues.reserve_alias(cx, &about.alias, about.creator.as_ref());
         }
         let is_new = links.temporaries.index.insert(about.clone());
         self.end_replaced_proxies(&about.name);

@@ -22,8 +22,7 @@ fn delete_on_one_node(mesh: &mut Mesh, node: usize) {
 
 #[test]
 fn a_queue_that_another_node_keeps_has_its_bindings_and_arguments() {
-    for (is_cut_off, crashes) in [(false, false), (true, false)] {
-        eprintln!("cut off: {is_cut_off}, crashes: {crashes}");
+    for (is_cut_off, crashes) in [(false, false), (true, false), (false, true)] {
         clusters(|mesh| {
             run(mesh, A, "exchange outer fanout +auto-delete; exchange e direct +auto-delete; chain outer e -");
             run(mesh, A, "queue q x-max-length=50; bind e q k; bind amq.direct q k");

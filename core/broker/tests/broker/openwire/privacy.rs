@@ -102,6 +102,24 @@ fn another_user_cannot_create_the_temporary_destination_of_a_client_that_is_away
 }
 
 #[test]
+fn a_connection_id_stays_with_its_user_across_a_crash() {
+    each(|world| {
+        let all = || users(&[("ann", ""), ("eve", "")]);
+        world.set_users(all());
+        let name = "temp-queue://c:1";
+        connect(world, "c", "ann").ok(world, change(name, DestinationOperation::Add));
+        world.crash(1);
+        world.set_users(all());
+
+        let mut intruder = connect(world, "c", "eve");
+        assert_eq!(intruder.call(world, change(name, DestinationOperation::Add)), DENIED);
+        intruder.cut(world);
+
+        connect(world, "c", "ann").ok(world, change(name, DestinationOperation::Add));
+    });
+}
+
+#[test]
 fn a_start_of_another_users_branch_is_denied_in_every_state() {
     use TransactionOperation::{Begin, End, Prepare};
     each(|world| {
