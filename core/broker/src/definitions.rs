@@ -195,7 +195,12 @@ impl Reconciler<'_> {
     fn update(&mut self, queue: &QueueDefinition, kind: Kind, definition: &Definition, record: Record) {
         self.state.grace.remove(&queue.id);
         let (wanted, actual) = (record.settings(), self.topology.record(self.cx, queue).settings());
-        if let Some(binding) = record.binding.filter(|_| self.queues.topics().consumers(queue.id) == 0) {
+        if let Some(mut binding) = record.binding
+            && let Some(current) = self.topology.subscriptions().by_id(queue.id)
+        {
+            if self.queues.topics().consumers(queue.id) > 0 {
+                binding.shared = current.shared;
+            }
             self.topology.define_subscription(self.cx, queue.id, Some(binding.into()));
         }
         let becomes_declared = wanted.is_some() && actual.is_none();

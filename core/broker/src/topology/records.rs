@@ -3,21 +3,37 @@
 use super::{Topology, policies};
 use crate::catalog::Change;
 use crate::context::Context;
-use crate::mail::{Binding, Choosers, Kind, QueueDefinition, REGISTRY, SubscriptionKey};
+use crate::mail::{Binding, Choosers, Definer, Kind, Origin, QueueDefinition, REGISTRY, SubscriptionKey};
 use bytes::Bytes;
-use packhorse_lane::wire::Wire;
-use packhorse_lane::wire_struct;
+use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
 
-wire_struct! {
-    /// The value of such a record.
-    #[derive(Default)]
-    pub(crate) struct Record {
-        /// Only for a subscription.
-        pub(crate) binding: Option<Binding>,
-        /// The own settings of a declared queue, as they are stored.
-        settings: Option<Bytes>,
-        pub(crate) creator: Option<String>,
+/// The value of such a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// Only for a subscription.
+    pub(crate) binding: Option<Binding>,
+    /// The own settings of a declared queue, as they are stored.
+    settings: Option<Bytes>,
+    pub(crate) creator: Option<String>,
+}
+
+impl Wire<'_> for Record {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.binding.put(out);
+        self.settings.put(out);
+        self.creator.put(out);
+        if let Some(binding) = &self.binding {
+            binding.origin.put_trailing(out);
+        }
+    }
+
+    fn get(input: &mut &[u8]) -> Result<Record, Malformed> {
+        let mut record = Record { binding: Wire::get(input)?, settings: Wire::get(input)?, creator: Wire::get(input)? };
+        if let Some(binding) = &mut record.binding {
+            binding.origin = Origin::get_trailing(input)?;
+        }
+        Ok(record)
     }
 }
 
@@ -88,6 +104,11 @@ impl Topology {
             let deletes = || self.address_policy(&cx.config, queue.address()).auto_delete;
             record.settings.take_if(|text| text.is_empty() && !deletes());
             record.creator = None;
+            if let Some(binding) = &mut record.binding
+                && binding.origin.definer == Definer::Client
+            {
+                binding.origin.definer = Definer::Unknown;
+            }
         }
         cx.define(kind, &name, Some(record.encode()), change);
     }

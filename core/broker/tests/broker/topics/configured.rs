@@ -4,7 +4,7 @@ use crate::artemis::client::adapter::{deploy, leave, subscribe};
 use crate::artemis::client::*;
 use crate::permissions::{connect, run_as, state, users};
 use crate::topics::{DURABLE, Sub, unsubscribe};
-use crate::world::{World, each};
+use crate::world::{World, each, meshes};
 use packhorse_broker::{Command, Reply, SubscriptionDefinition, TopicCommand, TopicReply};
 use packhorse_model::ShardId;
 use packhorse_store::{Batch, MetaKind, Op, Store};
@@ -211,4 +211,35 @@ fn a_stored_subscription_without_an_origin_is_an_operators_if_an_administrator_c
             assert_eq!(Core::connect_as(world, "bob").query_queue(world, "app.s").configured, is_configured);
         });
     }
+}
+
+#[test]
+fn every_node_of_a_cluster_knows_that_an_operator_defined_it() {
+    meshes(2, |mesh| {
+        (0..2).for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(5_000);
+        mesh.execute(0, definition());
+        mesh.pass(1_000);
+
+        let other = &mut mesh[1];
+        assert!(Core::connect(other).query_queue(other, "app.s").configured);
+    });
+}
+
+#[test]
+fn a_node_with_a_consumer_learns_that_an_operator_has_taken_the_subscription_over() {
+    meshes(2, |mesh| {
+        (0..2).for_each(|node| mesh.join(node, "main", "correct horse battery"));
+        mesh.pass(5_000);
+        let c = mesh[1].client("app");
+        mesh.run();
+        let link = Sub { selector: Some(FILTER), ..DURABLE }.attach(&mut mesh[1], c, 0);
+        mesh.pass(1_000);
+        assert!(mesh[1][c].links[link].attached);
+
+        mesh.execute(0, definition());
+        mesh.pass(1_000);
+        let other = &mut mesh[1];
+        assert!(Core::connect(other).query_queue(other, "app.s").configured);
+    });
 }
