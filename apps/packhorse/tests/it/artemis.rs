@@ -161,7 +161,7 @@ fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
     let [address, name, filter] = &mut <[Vec<u8>; 3]>::default();
     let queue = NewQueue {
         address: Text::new("t", address),
-        name: Text::new("s", name),
+        name: Text::new("app.s", name),
         filter: Some(Text::new(FILTER, filter)),
         durable: true,
     };
@@ -189,4 +189,8 @@ fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
     // Without the key, the document is an operator's definition.
     let operators = exported.replace("configured = false\n", "");
     assert_eq!(import(&operators), operators);
+
+    // A Core consumer makes a subscription shared, which must not keep its document from being imported again.
+    assert!(operators.contains("shared = true"), "{operators}");
+    assert_eq!(import(&operators.replace("shared = true", "shared = false")), operators);
 }

@@ -80,6 +80,8 @@ pub(super) fn plan(
             // An operator's subscription never passes to a client, and a document need not repeat a client's spelling.
             new.is_client_defined &= old.is_client_defined;
             new.core_filter = new.core_filter.take().or_else(|| old.core_filter.clone());
+            // Each consumer that attaches sets the mode.
+            new.shared = old.shared;
         }
         let is_kept = matches!(&definition, Definition::User(name, _) if access.user(name).is_some());
         summary.warnings.extend(is_kept.then(|| format!("line {line}: {identity} exists, and stays as it is")));
@@ -138,10 +140,9 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
 fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> {
     match (existing, wanted) {
         (Definition::Subscription(old, _), Definition::Subscription(new, _))
-            if (&old.topic, &old.selector, old.no_local, old.shared)
-                != (&new.topic, &new.selector, new.no_local, new.shared) =>
+            if (&old.topic, &old.selector, old.no_local) != (&new.topic, &new.selector, new.no_local) =>
         {
-            Some("exists with another topic, selector or mode; delete it first")
+            Some("exists with another topic or filter; delete it first")
         }
         (Definition::Queue(_, old), Definition::Queue(_, new)) if old.declaration != new.declaration => {
             Some("exists with another declaration; delete it first")
