@@ -248,11 +248,11 @@ impl Driver {
             let content = Stored::Body(batch.share_body(bytes));
             batch.push(Op::Enqueue { queue, sequence, head, content, volatile: !head.persistent() });
         }
-        // In a move, a non-persistent message must not overtake persistent ones that wait for their flush.
-        if moved && (stored || token.is_some()) {
+        // A non-persistent message must not overtake persistent ones that wait for their flush.
+        if moved {
             cx.send_when_durable(target_shard, release(true));
         } else {
-            cx.outbox.send(target_shard, release(moved));
+            cx.outbox.send(target_shard, release(false));
         }
         if let Some(receipt) = self.relocations.receipts.remove(&from) {
             cx.when_durable(Due::Settled(receipt));

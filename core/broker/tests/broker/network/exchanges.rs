@@ -128,3 +128,24 @@ fn a_busy_consumer_on_another_node_does_not_lift_the_limit() {
         (B, "qos 9", "d e"),
     ]);
 }
+
+#[test]
+fn a_delayed_message_follows_the_bindings_that_other_nodes_make_meanwhile() {
+    play(&[
+        (A, "exchange e x-delayed-message x-delayed-type=fanout", ""),
+        (B, "send e - x x-delay=2500", ""),
+        (C, "queue q +auto-delete; bind e q -; consume q", ""),
+        (C, "", "x"),
+    ]);
+}
+
+#[test]
+fn letters_that_are_rejected_just_before_their_queue_ends_on_any_node_arrive() {
+    play(&[
+        (A, "queue dead; queue q +auto-delete x-dead-letter-exchange= x-dead-letter-routing-key=dead", ""),
+        (B, "send - q x y", ""),
+        (C, "consume q", "x y"),
+        (C, "reject 1; reject 2; close", ""),
+        (A, "count dead; count q", "2/0 404"),
+    ]);
+}

@@ -216,3 +216,24 @@ fn a_routing_key_in_the_declaration_replaces_all_keys_of_the_message() {
         assert_eq!(["target", "other"].map(|queue| world.counts(queue).0), [1, 0]);
     });
 }
+
+#[test]
+fn transient_letters_do_not_overtake_persistent_ones() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("queue target; queue q {TO_TARGET}; consume q"), "");
+
+        // In the second round, the broker's queue for dead letters exists.
+        for first_tag in [1, 5] {
+            c.write(world, "send - q p");
+            c.headers.clear();
+            publish_again(world, &c, "q");
+            c.expect(world, "", "p x");
+
+            world.hold_store();
+            c.expect(world, &format!("reject {first_tag}; reject {}", first_tag + 1), "");
+            world.free_store();
+            c.drain(world, "target", "p x");
+        }
+    });
+}
