@@ -1,26 +1,38 @@
 //! Checks the server, and creates or upgrades the schema with numbered migrations.
 
 use crate::{Connection, Database, Error, ErrorKind, block_on};
+use OlderBrokers::{CannotStart, MustStop, Unaffected};
 use tokio_postgres::types::Type;
 
 /// One step of the schema. Its number is its position, counted from 1. A released migration is never edited.
 struct Migration {
     sql: &'static str,
-    /// Whether older brokers keep working during and after it.
-    additive: bool,
+    older_brokers: OlderBrokers,
+}
+
+/// What a migration means for the brokers of earlier versions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OlderBrokers {
+    /// They keep working during and after it.
+    Unaffected,
+    /// Those that hold a node keep it, which allows a rolling upgrade. None can start or take over a node.
+    CannotStart,
+    /// They must all be stopped before it runs.
+    MustStop,
 }
 
 const MIGRATIONS: &[Migration] = &[
-    Migration { sql: include_str!("../migrations/0001_nodes.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0002_store.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0003_blocks.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0004_cluster.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0005_outbox.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0006_migrate.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0007_pages.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0008_fsync.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0009_catalog.sql"), additive: true },
-    Migration { sql: include_str!("../migrations/0010_replica_state.sql"), additive: true },
+    Migration { sql: include_str!("../migrations/0001_nodes.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0002_store.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0003_blocks.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0004_cluster.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0005_outbox.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0006_migrate.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0007_pages.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0008_fsync.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0009_catalog.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0010_replica_state.sql"), older_brokers: Unaffected },
+    Migration { sql: include_str!("../migrations/0011_definitions.sql"), older_brokers: CannotStart },
 ];
 
 /// The schema version that this build writes.
@@ -65,7 +77,7 @@ async fn migrate(connection: &mut Connection, migrations: &[Migration], is_upgra
     check_server(connection).await?;
     let found = version(connection, migrations).await?;
     for (migration, number) in migrations.iter().zip(1..).filter(|(_, number)| *number > found) {
-        if !migration.additive && !is_upgrade && found > 0 {
+        if migration.older_brokers == MustStop && !is_upgrade && found > 0 {
             return Err(ErrorKind::Data.error(format!(
                 "the schema of {} must be upgraded to version {number}; stop all nodes and run `packhorse store upgrade`",
                 connection.database()
@@ -82,13 +94,14 @@ async fn migrate(connection: &mut Connection, migrations: &[Migration], is_upgra
 }
 
 async fn apply(connection: &mut Connection, migration: &Migration, number: i32) -> Result<(), Error> {
-    if !migration.additive {
+    if migration.older_brokers == MustStop {
         require_stopped(connection).await?;
     }
     let failed = |error: Error| error.kind.error(format!("cannot migrate the schema to version {number}: {error}"));
     connection.batch(migration.sql).await.map_err(failed)?;
     let record = "UPDATE packhorse.meta SET version = $1, min_version = CASE WHEN $2 THEN min_version ELSE $1 END";
-    connection.query(record, &[(&number, Type::INT4), (&migration.additive, Type::BOOL)]).await.map(drop)
+    let admits_older = migration.older_brokers == Unaffected;
+    connection.query(record, &[(&number, Type::INT4), (&admits_older, Type::BOOL)]).await.map(drop)
 }
 
 /// Fails if a node is running, and keeps nodes from starting until the current transaction ends.
@@ -154,12 +167,24 @@ mod tests {
     use crate::Lease;
 
     #[test]
+    fn version_11_lets_a_holder_run_on_and_keeps_older_brokers_from_starting() {
+        let Some(server) = packhorse_postgres::Postgres::start() else { return };
+        let database = Database::parse(&server.url()).unwrap();
+        let start = |known| block_on(migrate(&mut Connection::new(&database, "test"), &MIGRATIONS[..known], false));
+        start(10).unwrap();
+        server.query("INSERT INTO packhorse.node (name, holder, expires) VALUES ('a', gen_random_uuid(), 'infinity')");
+
+        assert_eq!(start(11).unwrap(), 10);
+        assert_eq!(start(10).unwrap_err().exit_code(), 65);
+    }
+
+    #[test]
     fn a_breaking_migration_needs_an_upgrade_with_all_nodes_stopped() {
         let Some(server) = packhorse_postgres::Postgres::start() else { return };
         let database = Database::parse(&server.url()).unwrap();
         let run = |sql, is_upgrade| {
             let released = MIGRATIONS.iter().map(|migration| Migration { ..*migration });
-            let all: Vec<_> = released.chain([Migration { sql, additive: false }]).collect();
+            let all: Vec<_> = released.chain([Migration { sql, older_brokers: MustStop }]).collect();
             block_on(migrate(&mut Connection::new(&database, "test"), &all, is_upgrade)).map_err(|error| error.kind)
         };
         let (lease, sql) = (Lease::seize(&database, "a").unwrap(), "CREATE TABLE packhorse.later ()");

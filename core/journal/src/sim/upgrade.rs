@@ -21,8 +21,15 @@ macro_rules! fixture {
     };
 }
 
-pub(super) const FIXTURES: [&[(&str, &[u8])]; 6] =
-    [fixture!(1, "00000002.seg", "00000004.seg"), fixture!(2), fixture!(3), fixture!(4), fixture!(5), fixture!(6)];
+pub(super) const FIXTURES: [&[(&str, &[u8])]; 7] = [
+    fixture!(1, "00000002.seg", "00000004.seg"),
+    fixture!(2),
+    fixture!(3),
+    fixture!(4),
+    fixture!(5),
+    fixture!(6),
+    fixture!(7),
+];
 
 /// Crashes the upgrade from every older format at each of its disk operations.
 pub fn crash_upgrades(seed: u64) -> Tally {

@@ -19,6 +19,20 @@ use std::sync::Arc;
 
 /// The files that the current version writes for [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
+    (FileName::Store, include_bytes!("../fixtures/v8/STORE")),
+    (FileName::Segment(1), include_bytes!("../fixtures/v8/00000001.seg")),
+    (FileName::Segment(3), include_bytes!("../fixtures/v8/00000003.seg")),
+    (FileName::Segment(5), include_bytes!("../fixtures/v8/00000005.seg")),
+    (FileName::Large(0x1_0000_0001), include_bytes!("../fixtures/v8/0000000100000001")),
+];
+
+const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+    (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v8/ckpt.A")),
+    (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v8/ckpt.B")),
+];
+
+/// The files that version 7 wrote for the same history.
+const FILES_7: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v7/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v7/00000001.seg")),
     (FileName::Segment(3), include_bytes!("../fixtures/v7/00000003.seg")),
@@ -26,14 +40,14 @@ const FILES: [(FileName, &[u8]); 5] = [
     (FileName::Large(0x1_0000_0001), include_bytes!("../fixtures/v7/0000000100000001")),
 ];
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_7: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v7/ckpt.A")),
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/ckpt.B")),
 ];
 
-/// Checkpoints in the same format. In [`CHECKPOINTS`] every restart added a delivery to the marked entry. In these only
+/// Checkpoints in the same format. In [`CHECKPOINTS_7`] every restart added a delivery to the marked entry. In these only
 /// the first did.
-const CHECKPOINTS_COUNTED_ONCE: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_7_COUNTED_ONCE: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v7/counted-once/ckpt.A")),
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/counted-once/ckpt.B")),
 ];
@@ -382,7 +396,7 @@ fn the_same_history_produces_the_same_bytes() {
 #[test]
 fn the_same_history_makes_the_same_checkpoints() {
     let disk = history(AT_STOP);
-    same_bytes(&disk, &CHECKPOINTS_COUNTED_ONCE);
+    same_bytes(&disk, &CHECKPOINTS);
     // Recovery from the checkpoints finds the same state, although it skips the log before them.
     check(open(disk), 4, (3, None), LIMITS, 7);
 }
@@ -404,7 +418,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
     }
     assert!(
         changed.is_empty(),
-        "not as version 7 wrote it, which needs a new version; the new bytes are in {changed:?}"
+        "not as the current version wrote it, which needs a new version; the new bytes are in {changed:?}"
     );
 }
 
@@ -421,9 +435,18 @@ fn planted(files: &[(FileName, &[u8])]) -> SimDisk {
     disk
 }
 
-/// The files that version 7 writes for [`paged_history`].
+/// The files that the current version writes for [`paged_history`].
 const PAGED: [(FileName, &[u8]); 5] = [
     FILES[0],
+    (FileName::Segment(1), include_bytes!("../fixtures/v8/paged/00000001.seg")),
+    (FileName::Segment(2), include_bytes!("../fixtures/v8/paged/00000002.seg")),
+    (FileName::Segment(4), include_bytes!("../fixtures/v8/paged/00000004.seg")),
+    (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v8/paged/ckpt.B")),
+];
+
+/// The files that version 7 wrote for [`paged_history`].
+const PAGED_7: [(FileName, &[u8]); 5] = [
+    FILES_7[0],
     (FileName::Segment(1), include_bytes!("../fixtures/v7/paged/00000001.seg")),
     (FileName::Segment(2), include_bytes!("../fixtures/v7/paged/00000002.seg")),
     (FileName::Segment(4), include_bytes!("../fixtures/v7/paged/00000004.seg")),
@@ -460,9 +483,15 @@ fn paged_history() -> SimDisk {
 }
 
 #[test]
-fn pages_of_version_7_are_written_and_read() {
+fn pages_are_written_and_read() {
     same_bytes(&paged_history(), &PAGED);
-    let (mut handle, mut found) = (open(planted(&PAGED)).handle(ShardId(0)), Vec::new());
+    check_pages(&PAGED);
+    check_pages(&PAGED_7);
+}
+
+fn check_pages(files: &[(FileName, &[u8])]) {
+    let mut handle = open(planted(files)).handle(ShardId(0));
+    let mut found = Vec::new();
     while handle.recover(100, &mut found) {}
     let found = found.into_iter().filter_map(|item| match item {
         Recovered::Entry(entry) => Some((entry.key.sequence, entry.head, entry.deliveries, entry.overlay)),
@@ -484,10 +513,11 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         (FILES_4, CHECKPOINTS_4),
         (FILES_5, CHECKPOINTS_5),
         (FILES_6, CHECKPOINTS_6),
+        (FILES_7, CHECKPOINTS_7),
         (FILES, CHECKPOINTS),
     ];
     let stores = versions.iter().flat_map(|(files, checkpoints)| [files.to_vec(), [&files[..], checkpoints].concat()]);
-    for files in stores.chain([PAGED.to_vec()]) {
+    for files in stores.chain([PAGED_7.to_vec(), PAGED.to_vec()]) {
         let (findings, saved) = crate::repair::salvage(planted(&files));
         assert!(!findings.is_damaged() && findings.messages > 0, "{findings:?}");
         assert_eq!(crate::repair::entries(saved), crate::repair::entries(planted(&files)));
@@ -495,9 +525,21 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
 }
 
 #[test]
-fn version_7_is_read() {
+fn version_8_is_read() {
     check(open(planted(&FILES)), 4, (3, None), LIMITS, 7);
-    check(open(planted(&[&FILES[..], &CHECKPOINTS].concat())), 4, (5, None), LIMITS, 7);
+    check(open(planted(&[&FILES[..], &CHECKPOINTS].concat())), 4, (3, None), LIMITS, 7);
+}
+
+#[test]
+fn version_7_is_read() {
+    let disk = planted(&FILES_7);
+    check(open(disk.clone()), 4, (3, None), LIMITS, 7);
+    check(open(planted(&[&FILES_7[..], &CHECKPOINTS_7].concat())), 4, (5, None), LIMITS, 7);
+    check(open(planted(&[&FILES_7[..], &CHECKPOINTS_7_COUNTED_ONCE].concat())), 4, (3, None), LIMITS, 7);
+
+    // The current version continues the store and takes checkpoints of it.
+    let disk = open_with(disk, AT_STOP).stop();
+    check(open_with(disk, AT_STOP), 5, (3, None), LIMITS, 7);
 }
 
 #[test]

@@ -314,7 +314,7 @@ fn files_of_another_store_are_reported() {
     disk.plant(FileName::Store, Some(b"something else entirely".to_vec()));
     let error = start(disk).err().expect("it is refused");
     assert!(
-        error.to_string().starts_with("STORE holds no Packhorse store, but this version supports formats 1 to 7;"),
+        error.to_string().starts_with("STORE holds no Packhorse store, but this version supports formats 1 to 8;"),
         "{error}"
     );
 

@@ -478,7 +478,7 @@ fn a_directory_of_another_version_is_refused() {
     std::fs::write(&path, bytes).unwrap();
     let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {})).err().expect("another version");
     assert!(
-        error.to_string().starts_with("STORE holds format 9, but this version supports formats 1 to 7;"),
+        error.to_string().starts_with("STORE holds format 9, but this version supports formats 1 to 8;"),
         "{error}"
     );
     assert_eq!(error.exit_code(), 65);
