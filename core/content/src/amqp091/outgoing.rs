@@ -1,7 +1,7 @@
 //! From stored content to a content header.
 
 use super::{DIRECT_REPLY_TO, EXCHANGE, Envelope, ROUTING_KEY, extras};
-use crate::amqp10::jms_correlation_id;
+use crate::amqp10::{DUPLICATE_ID, jms_correlation_id};
 use crate::openwire::property_text;
 use crate::stomp::Outgoing;
 use packhorse_amqp10::codec::{Data, MessageId};
@@ -56,10 +56,16 @@ pub fn describe<'a>(
     let unmapped = extras.headers.unwrap_or_default();
     table.clear();
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
-        name.as_text()
-            .into_iter()
-            .filter(|name| name.len() <= MAX_SHORT_BYTES && (delivery.deliveries == 0 || *name != DELIVERY_COUNT))
-            .for_each(|name| put_header(name, value.data(), table));
+        let Some(name) = name.as_text() else { continue };
+        let is_outdated = match name {
+            DELIVERY_COUNT => delivery.deliveries > 0,
+            // Nothing else marks a dead letter in this protocol, so its queue would take it for a duplicate if it came back.
+            DUPLICATE_ID => message.is_dead_letter(),
+            _ => false,
+        };
+        if name.len() <= MAX_SHORT_BYTES && !is_outdated {
+            put_header(name, value.data(), table);
+        }
     }
     table.extend_from_slice(unmapped.0);
     if delivery.deliveries > 0 {

@@ -6,6 +6,7 @@ use crate::coordinator::{controlled, declare, discharge};
 
 use crate::world::{Received, Stomp, World, each};
 use packhorse_amqp10::codec::Outcome;
+use packhorse_amqp091::Table;
 
 /// Rejects the only message of `q`.
 fn reject(world: &mut World) {
@@ -117,6 +118,7 @@ fn an_amqp091_client_sends_it_back_in_a_transaction() {
         reject(world);
 
         assert!(client.exchange(world, "transacted; get DLQ").ends_with("order"));
+        assert_eq!(Table(&client.headers).get("_AMQ_DUPL_ID"), None, "another connection could send it back too");
         client.expect(world, "send - q order _AMQ_DUPL_ID=x; ack 1; commit", "");
 
         assert_eq!(depths(world), [1, 0]);
