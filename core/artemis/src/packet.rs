@@ -200,6 +200,7 @@ packets! {
     73 SendChunk { bytes: &'a [u8], end: BodyEnd, responds: bool, correlation: i64 },
     79 RequestCredit { bytes: i32, address: Text<'a> },
     80 ProducerCredit { bytes: i32, address: Text<'a> },
+    82 ProducerCreditRefused { bytes: i32, address: Text<'a> },
 
     40 CreateConsumer { consumer: NewConsumer<'a> },
     74 CloseConsumer { consumer: i64 },

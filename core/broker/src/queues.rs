@@ -18,6 +18,7 @@ mod overflow;
 mod paging;
 mod publish;
 mod rates;
+mod refusals;
 mod relocation;
 mod retired;
 mod slots;
@@ -338,6 +339,7 @@ impl QueueSet {
             self.topics_mut().remove_from_topics(cx, slot);
         }
         self.backpressure.overflows.end(cx, slot, id);
+        self.backpressure.refusals.remove_queue(slot);
         self.driver.apply(cx, slot, Input::Delete);
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
@@ -521,6 +523,7 @@ impl QueueSet {
                 id,
                 overflow::Withheld::Confirm(to.link, to.tag),
             ),
+            Request::AwaitCredit(receipt) => self.backpressure.await_credit(cx, &mut self.driver.slots, id, receipt),
             Request::PauseIfExhausted(link) => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     let queue = &self.driver.slots[slot];
@@ -579,6 +582,7 @@ impl QueueSet {
             let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
             let retry_us = if is_ordinary { None } else { self.topics_mut().serve_topics(cx, slot) };
             self.backpressure.overflows.serve(cx, slot, &self.driver.slots[slot]);
+            self.backpressure.refusals.on_dispatched(slot, &self.driver.slots[slot]);
             has_more |= self.backpressure.wants_capacity(slot) && self.publisher().serve_producers(cx, slot);
             if !is_ordinary {
                 // A fan-out may have given bodies to queues that follow in this round.

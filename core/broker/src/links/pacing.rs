@@ -55,12 +55,13 @@ impl Pauses {
 }
 
 impl TxnWork {
-    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not full.
-    pub(crate) fn await_capacity(&mut self, broker: &mut Broker<'_>, address: &str, receipt: Receipt) -> bool {
+    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not full, or
+    /// `Answer::Rejected` if it rejects messages.
+    pub(crate) fn await_credit(&mut self, broker: &mut Broker<'_>, address: &str, receipt: Receipt) -> bool {
         let found = broker.addresses().find_recipient(&self.user, address, false);
         let Ok(Recipient::Found(Route { queue, limited: true, .. })) = found else { return false };
         self.may_be_blocked = true;
-        broker.request(queue, Request::AwaitCapacity(receipt));
+        broker.request(queue, Request::AwaitCredit(receipt));
         true
     }
 

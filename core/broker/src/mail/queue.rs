@@ -28,6 +28,8 @@ pub(crate) enum Request {
     WithholdCommit(Box<TxnAnswer>),
     /// Answered by `Confirmed` when the queue is not full.
     AwaitCapacity(Receipt),
+    /// As `AwaitCapacity`, but answered by `Rejected` if the queue is full and rejects messages.
+    AwaitCredit(Receipt),
     /// Pauses the link's connection if the overflow allowance is used up. A staged message does not name its link.
     PauseIfExhausted(LinkRef),
     /// Answered by `Subscribed` or `Ended`.
@@ -138,7 +140,7 @@ pub(crate) enum Pacing {
     /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms would use that up, so
     /// they begin only at half of the overflow allowance.
     Bridged,
-    /// As `Refusable`, for a client that waits for [`Request::AwaitCapacity`] and times out on a withheld answer. Its confirms are
+    /// As `Refusable`, for a client that waits for [`Request::AwaitCredit`] and times out on a withheld answer. Its confirms are
     /// withheld only from half of the overflow allowance, and its commits never.
     Windowed,
 }

@@ -3,12 +3,13 @@
 use super::capacity::Capacity;
 use super::driver::Driver;
 use super::limits::describe_full;
-use super::overflow::Overflows;
+use super::overflow::{Overflows, Withheld};
+use super::refusals::Refusals;
 use super::slots::Slots;
 use super::waiting::WaitingMessages;
 use crate::command::{Blocked, ClientId};
 use crate::context::{Context, Notice};
-use crate::mail::{Claim, LinkRef};
+use crate::mail::{Answer, Claim, LinkRef, Receipt};
 use packhorse_model::{QueueId, QueueKind, SortedSet};
 
 #[derive(Debug, Default)]
@@ -19,6 +20,7 @@ pub(super) struct Backpressure {
     pub(super) waiting: WaitingMessages,
     /// Producers without credit get no answers.
     pub(super) overflows: Overflows,
+    pub(super) refusals: Refusals,
 }
 
 impl Backpressure {
@@ -32,6 +34,16 @@ impl Backpressure {
         {
             cx.record_notice(Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
         }
+    }
+
+    pub(super) fn await_credit(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, receipt: Receipt) {
+        let Receipt { link, tag } = receipt;
+        if let Some(slot) = slots.find(id)
+            && let Err(error) = self.refusals.check_credit(slot, &slots[slot], link.connection)
+        {
+            return cx.outbox.answer(link, Answer::Rejected { tag, error });
+        }
+        self.overflows.withhold(cx, slots, id, Withheld::Confirm(link, tag));
     }
 
     pub(super) fn close_producer(&mut self, cx: &mut Context, driver: &mut Driver, id: QueueId, link: LinkRef) {

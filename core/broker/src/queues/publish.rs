@@ -120,7 +120,10 @@ impl Publisher<'_> {
         }
         match checked {
             Ok(()) => self.accept(cx, slot, message),
-            Err(rejection) => rejection.send(cx, self.driver, id, &message),
+            Err(rejection) => {
+                self.backpressure.refusals.on_rejected(slot, &self.driver.slots[slot], &message);
+                rejection.send(cx, self.driver, id, &message);
+            }
         }
     }
 

@@ -13,5 +13,6 @@ mod permissions;
 mod producing;
 mod queues;
 mod refusals;
+mod refused_credit;
 mod temporary;
 mod transactions;

@@ -290,6 +290,9 @@ impl Connection {
             Event::Link(_, Answer::Confirmed { first: first @ Grants::FIRST_TAG.., last }) => {
                 (first..=last).for_each(|tag| self.grants.on_capacity(shared, tag));
             }
+            Event::Link(_, Answer::Rejected { tag: tag @ Grants::FIRST_TAG.., .. }) => {
+                self.grants.on_rejected(shared, tag)
+            }
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
                 (shared.failure, shared.wait) = (Some(error.into()), None);
             }

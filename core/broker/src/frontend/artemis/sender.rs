@@ -229,11 +229,19 @@ pub(super) struct Sending {
     pub(super) txn: Option<TxnHandle>,
 }
 
+/// A request for credit that waits for the answer of its queue.
+struct CreditRequest {
+    channel: u32,
+    bytes: i32,
+    /// In its wire form.
+    address: Vec<u8>,
+}
+
 /// The grants of credit that wait for full queues. A client waits for credit without a timeout, unlike for a response.
 #[derive(Default)]
 pub(super) struct Grants {
-    /// Their frames, by tag.
-    withheld: SortedMap<u64, Vec<u8>>,
+    /// By tag.
+    waiting: SortedMap<u64, CreditRequest>,
     count: u64,
 }
 
@@ -251,21 +259,32 @@ impl Grants {
         bytes: i32,
     ) {
         self.count += 1;
-        let (grant, tag, mut target) =
-            (Packet::ProducerCredit { bytes, address }, Grants::FIRST_TAG + self.count, String::new());
-        if self.withheld.len() < broker.env().config.max_links as usize
+        let tag = Grants::FIRST_TAG + self.count;
+        let mut target = String::new();
+        let must_wait = self.waiting.len() < broker.env().config.max_links as usize
             && names.route(broker, shared, &address.to_string(), None, &mut target).is_ok()
-            && shared.session.txns.await_capacity(broker, &target, Receipt { link, tag })
-        {
-            grant.encode(link.link.into(), self.withheld.entry(tag).or_default());
-        } else {
-            shared.write(link.link, &grant);
+            && shared.session.txns.await_credit(broker, &target, Receipt { link, tag });
+        if !must_wait {
+            return shared.write(link.link, &Packet::ProducerCredit { bytes, address });
         }
+
+        let mut request = CreditRequest { channel: link.link, bytes, address: Vec::new() };
+        address.put(&mut request.address);
+        self.waiting.insert(tag, request);
     }
 
     pub(super) fn on_capacity(&mut self, shared: &mut Shared, tag: u64) {
-        let frame = self.withheld.remove(&tag).unwrap_or_default();
-        shared.excess_bytes += frame.len();
-        shared.output.next_frame().extend(frame);
+        self.answer(shared, tag, |bytes, address| Packet::ProducerCredit { bytes, address });
+    }
+
+    /// The client's next send to the address throws, and the one after that asks for credit again.
+    pub(super) fn on_rejected(&mut self, shared: &mut Shared, tag: u64) {
+        self.answer(shared, tag, |bytes, address| Packet::ProducerCreditRefused { bytes, address });
+    }
+
+    fn answer(&mut self, shared: &mut Shared, tag: u64, packet: fn(i32, Text<'_>) -> Packet<'_>) {
+        let Some(request) = self.waiting.remove(&tag) else { return };
+        let address = Text::get(&mut &request.address[..]).expect("the address was encoded here");
+        shared.write(request.channel, &packet(request.bytes, address));
     }
 }

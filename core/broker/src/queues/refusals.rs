@@ -1,0 +1,66 @@
+//! Tells a Core producer that waits for no response that its queue rejects messages, by refusing its requests for credit.
+//!
+//! A queue that rejects stays below its byte limit. So it counts as full while the last message that it has dropped would
+//! not fit.
+
+use super::limits::describe_full;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Completion, Message};
+use crate::per_slot::PerSlot;
+use packhorse_model::ConnectionId;
+use packhorse_queue::Queue;
+
+/// A message that was rejected without an answer to its producer.
+#[derive(Debug, Default)]
+struct Dropped {
+    length: u64,
+    /// Set if the message exceeds the limit by itself. That says nothing about other messages, so only this connection
+    /// is told, and only once.
+    oversized_from: Option<ConnectionId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    latest: PerSlot<Dropped>,
+}
+
+impl Refusals {
+    #[cold]
+    pub(super) fn on_rejected(&mut self, slot: usize, queue: &Queue, message: &Message<'_>) {
+        let length = message.payload.length();
+        if let Completion::Enqueue { from, confirm: None } = message.completion
+            && queue.refuses(length).is_some()
+        {
+            let is_oversized = queue.settings().limits.max_bytes.is_some_and(|limit| length > limit);
+            *self.latest.get_or_default(slot) =
+                Dropped { length, oversized_from: is_oversized.then_some(from.connection) };
+        }
+    }
+
+    /// Forgets the dropped message after a dispatch, if it would fit now.
+    #[inline]
+    pub(super) fn on_dispatched(&mut self, slot: usize, queue: &Queue) {
+        self.latest.remove_if(slot, |dropped| queue.refuses(dropped.length).is_none());
+    }
+
+    /// Fails if a connection's request for credit must be refused.
+    pub(super) fn check_credit(&mut self, slot: usize, queue: &Queue, asker: ConnectionId) -> Result<(), Error> {
+        let length = match self.latest.get(slot) {
+            Some(&Dropped { length, oversized_from: None }) => length,
+            Some(&Dropped { length, oversized_from: Some(sender) }) if sender == asker => {
+                self.latest.remove(slot);
+                length
+            }
+            _ => 1,
+        };
+
+        match queue.refuses(length) {
+            Some(limit) => Err(Error::new(ErrorKind::Full, describe_full(queue, limit))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn remove_queue(&mut self, slot: usize) {
+        self.latest.remove(slot);
+    }
+}
