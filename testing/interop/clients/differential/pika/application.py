@@ -3,6 +3,7 @@
 import asyncio
 import time
 from dataclasses import dataclass
+from typing import Any
 
 from broker import Broker
 from wrappers import Channel, Closed, Connection, Json
@@ -18,10 +19,21 @@ class Queue:
     """A queue that the script has declared, and that may still exist."""
 
     is_durable: bool
+    is_quorum: bool
+    is_auto_delete: bool
     # The connection of an exclusive queue.
     owner: str | None
     # Whether it has a time to live that ends within a step.
     expires_messages: bool
+
+    def counts(self, declare_ok: Any) -> list[int]:
+        """Returns the number of ready messages, and that of consumers.
+
+        RabbitMQ's quorum queues count every channel that holds a message.
+        """
+        if self.is_quorum:
+            return [declare_ok.message_count]
+        return [declare_ok.message_count, declare_ok.consumer_count]
 
 
 class Application:
@@ -56,6 +68,27 @@ class Application:
             self._counters[connection] = opened
         return self._counters[connection]
 
+    async def close_channel(self, channel: Channel) -> None:
+        await self._hand_over(channel)
+        await channel.close()
+        await self.await_quiet()
+
+    def shares_a_queue(self, channel: Channel) -> bool:
+        queues = set(channel.consumers.values())
+        return any(
+            other is not channel and not queues.isdisjoint(other.consumers.values())
+            for other in self.channels.values()
+        )
+
+    async def _hand_over(self, channel: Channel) -> None:
+        """Cancels consumers ahead of a close, with which their successors would race."""
+        if not channel.is_open or not self.shares_a_queue(channel):
+            return
+
+        for tag in list(channel.consumers):
+            await channel.cancel(tag)
+        await self.await_quiet()
+
     async def close_connection(self, name: str, is_abrupt: bool = False) -> None:
         """Closes all but one channel first, because they would end in any order."""
         channels = [
@@ -64,8 +97,9 @@ class Application:
             if channel_name[0] == name and (channel.consumers or channel.held)
         ]
         for channel in channels[:-1]:
-            await channel.close()
-            await self.await_quiet()
+            await self.close_channel(channel)
+        if channels and not is_abrupt:
+            await self._hand_over(channels[-1])
 
         if connection := self.connections.pop(name, None):
             await (connection.abort() if is_abrupt else connection.close())
@@ -141,7 +175,7 @@ class Application:
             try:
                 channel = await self.counter(queue.owner or "a")
                 reply = await channel.call("queue_declare", queue=name, passive=True)
-                counts[name] = [reply.message_count, reply.consumer_count]
+                counts[name] = queue.counts(reply)
             except Closed as error:
                 if error.code == NOT_FOUND:
                     del self.queues[name]

@@ -29,15 +29,18 @@ class Script:
     def __init__(self, name: str, broker: Broker) -> None:
         self.prefix = f"{name}-"
         self.application = Application(broker)
-        # Whether each exchange that the script has declared is durable.
-        self.exchanges: dict[str, bool] = {}
+        self.exchanges: set[str] = set()
         self.short_ttl_ms = 0
         self.has_published = False
+        self.has_published_transient = False
+        # After a restart has dropped transient messages, RabbitMQ's classic queues
+        # set this flag on the wrong ones.
+        self.hides_redelivered = False
 
     async def run(self, broker: Broker, steps: list[Json]) -> list[Any]:
         self.application.broker = broker
         steps = json.loads(json.dumps(steps).replace("$", self.prefix))
-        return [self.without_prefix(await self.observe(step)) for step in steps]
+        return [self.normalize(await self.observe(step)) for step in steps]
 
     async def finish(self, broker: Broker) -> Any:
         """Returns the messages that are left in each queue, and deletes everything."""
@@ -58,10 +61,16 @@ class Script:
         await self.delete_all(list(application.queues), list(self.exchanges))
         for connection in application.connections.values():
             await connection.close()
-        return self.without_prefix(left)
+        return self.normalize(left)
 
-    def without_prefix(self, observation: Json) -> Any:
-        return json.loads(json.dumps(observation).replace(self.prefix, "$"))
+    def normalize(self, observation: Json) -> Any:
+        def hide_flag(value: Json) -> Json:
+            if self.hides_redelivered:
+                value.pop("redelivered", None)
+            return value
+
+        text = json.dumps(observation).replace(self.prefix, "$")
+        return json.loads(text, object_hook=hide_flag)
 
     @staticmethod
     async def attempt(operation: Any) -> Any:
@@ -81,8 +90,10 @@ class Script:
             result = await self.attempt(operation(channel, step))
             if result is not None:
                 observation["result"] = result
-            if channel.is_open and step.get("close") and self.can_hurry(channel):
-                await channel.close()
+            if step.get("close"):
+                if not self.can_hurry(channel):
+                    await application.await_quiet()
+                await application.close_channel(channel)
         else:
             await operation(step)
 
@@ -97,7 +108,8 @@ class Script:
         has_backlog = any(
             counts.get(queue, [0])[0] > 0 for queue in channel.consumers.values()
         )
-        return not has_backlog and not channel.unconfirmed
+        is_shared = self.application.shares_a_queue(channel)
+        return not (has_backlog or is_shared or channel.unconfirmed)
 
     async def delete_all(self, queues: list[str], exchanges: list[str]) -> None:
         for name in queues:
@@ -124,20 +136,26 @@ class Script:
     # Connections
 
     async def do_restart(self, _step: Json) -> None:
+        """Reconnects, and deletes what only Packhorse keeps across a restart."""
         application = self.application
+        consumed = {
+            queue
+            for channel in application.channels.values()
+            for queue in channel.consumers.values()
+        }
         for name in list(application.connections):
             await application.close_connection(name)
         application.channels.clear()
 
-        # Non-durable queues and exchanges survive a restart of Packhorse.
-        await self.delete_all(
-            [
-                name
-                for name, queue in application.queues.items()
-                if not queue.is_durable and queue.owner is None
-            ],
-            [name for name, is_durable in self.exchanges.items() if not is_durable],
-        )
+        queues = [
+            name
+            for name, queue in application.queues.items()
+            if queue.owner is None
+            and (not queue.is_durable or (queue.is_auto_delete and name in consumed))
+        ]
+        await self.delete_all(queues, [])
+
+        self.hides_redelivered = self.has_published_transient
 
     async def do_disconnect(self, step: Json) -> None:
         is_abrupt = step.get("abrupt", False)
@@ -145,8 +163,7 @@ class Script:
         await self.application.await_quiet()
 
     async def do_close(self, channel: Channel, _step: Json) -> None:
-        await channel.close()
-        await self.application.await_quiet()
+        await self.application.close_channel(channel)
 
     # Queues and exchanges
 
@@ -159,13 +176,16 @@ class Script:
         flags = options(step, "queue", "passive", "durable", "exclusive", "auto_delete")
         reply = await channel.call("queue_declare", arguments=arguments, **flags)
 
-        if not step.get("passive"):
-            self.application.queues[step["queue"]] = Queue(
+        queues = self.application.queues
+        if not step.get("passive") or step["queue"] not in queues:
+            queues[step["queue"]] = Queue(
+                is_quorum=arguments.get("x-queue-type") == "quorum",
+                is_auto_delete=step.get("auto_delete", False),
                 is_durable=step.get("durable", False),
                 owner=step["on"][0] if step.get("exclusive") else None,
                 expires_messages=ttl_ms is not None and ttl_ms < SHORT_TTL_LIMIT_MS,
             )
-        return [reply.message_count, reply.consumer_count]
+        return queues[step["queue"]].counts(reply)
 
     async def do_purge(self, channel: Channel, step: Json) -> Any:
         reply = await channel.call("queue_purge", queue=step["queue"])
@@ -186,8 +206,7 @@ class Script:
             arguments=step.get("arguments"),
             **flags,
         )
-        if not step.get("passive"):
-            self.exchanges[step["exchange"]] = step.get("durable", False)
+        self.exchanges.add(step["exchange"])
 
     async def do_delete_exchange(self, channel: Channel, step: Json) -> None:
         await channel.call("exchange_delete", **options(step, "exchange", "if_unused"))
@@ -222,6 +241,7 @@ class Script:
             properties["expiration"] = str(self.scale_ttl(properties["expiration"]))
 
         self.has_published = True
+        self.has_published_transient |= properties.get("delivery_mode") != 2
         for number in range(step["first"], step["first"] + step.get("count", 1)):
             channel.publish(
                 f"m{number}".ljust(step.get("size", 0), "."),
@@ -260,8 +280,7 @@ class Script:
         )
 
     async def do_cancel(self, channel: Channel, step: Json) -> None:
-        await channel.call("basic_cancel", consumer_tag=step["consumer"])
-        channel.consumers.pop(step["consumer"], None)
+        await channel.cancel(step["consumer"])
         await self.application.await_quiet()
 
     async def do_get(self, channel: Channel, step: Json) -> Json | None:

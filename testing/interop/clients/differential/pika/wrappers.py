@@ -169,6 +169,10 @@ class Channel(Endpoint):
         )
         self.consumers[tag] = queue
 
+    async def cancel(self, tag: str) -> None:
+        await self.call("basic_cancel", consumer_tag=tag)
+        self.consumers.pop(tag, None)
+
     async def get(self, queue: str, no_ack: bool) -> Json | None:
         def on_message(
             _channel: Any, method: Any, properties: Any, body: bytes

@@ -3,6 +3,7 @@
 //! The generator guesses at the broker's state only to choose steps that are likely to have an effect.
 
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
@@ -42,12 +43,14 @@ struct Consumer {
     tag: String,
     channel: &'static str,
     queue: Queue,
+    priority: i8,
 }
 
 #[derive(Default)]
 struct Channel {
     is_transacted: bool,
     may_hold_messages: bool,
+    has_global_prefetch: bool,
 }
 
 struct Generator {
@@ -60,12 +63,18 @@ struct Generator {
     messages_published: u32,
     /// The `expiration` of all messages. RabbitMQ expires a message only at the head of its queue.
     expiration_ms: Option<u32>,
+    /// The values of `delivery_mode` to choose from.
+    delivery_modes: &'static [Option<u8>],
+    /// The priorities that messages may have.
+    priorities: RangeInclusive<u8>,
 }
 
 pub(super) fn generate(seed: u64) -> Script {
     let mut rng = Rng::with_seed(seed);
     let topology = Topology::draw(&mut rng);
     let expiration_ms = chance(&mut rng, 12).then(|| pick(&mut rng, &[SHORT_TTL_MS, LONG_TTL_MS]));
+    let delivery_modes = pick(&mut rng, &[&[None][..], &[Some(2)], &[Some(2)], &[None, Some(1), Some(2), Some(2)]]);
+    let priorities = topology.comparable_priorities();
     let has_restart = chance(&mut rng, 30);
 
     let mut generator = Generator {
@@ -77,6 +86,8 @@ pub(super) fn generate(seed: u64) -> Script {
         consumers_started: 0,
         messages_published: 0,
         expiration_ms,
+        delivery_modes,
+        priorities,
     };
 
     if has_restart {
@@ -106,7 +117,7 @@ impl Generator {
     }
 
     /// Adds a number of steps in the range.
-    fn act(&mut self, steps: std::ops::Range<usize>) {
+    fn act(&mut self, steps: Range<usize>) {
         let end = self.steps.len() + self.rng.usize(steps);
         let total: u32 = ACTIONS.iter().map(|(weight, _)| weight).sum();
 
@@ -135,9 +146,19 @@ impl Generator {
 
     /// Returns a worker's channel for a queue. Now and then it tries an exclusive queue from the wrong connection.
     fn worker(&mut self, queue: &Queue) -> &'static str {
-        let channel = if queue.is_exclusive() && self.chance(90) { WORKERS[0] } else { self.pick(&WORKERS) };
+        // A queue that drops requeued messages has one channel, so that none return while its consumer waits.
+        let is_fixed = queue.drops_requeued() || (queue.is_exclusive() && self.chance(90));
+        let channel = if is_fixed { WORKERS[0] } else { self.pick(&WORKERS) };
         self.open(channel);
         channel
+    }
+
+    fn has_rejecting_queue(&self) -> bool {
+        self.topology.queues.iter().any(Queue::rejects_when_full)
+    }
+
+    fn may_requeue(&self, channel: &str) -> bool {
+        !self.consumers_on(channel).iter().any(|consumer| consumer.queue.drops_requeued())
     }
 
     /// Chooses the mode of a channel that is not open yet.
@@ -146,13 +167,14 @@ impl Generator {
             return;
         }
 
-        let is_transacted = self.chance(if channel == PUBLISHER { 25 } else { 15 });
+        let is_transacted =
+            if channel == PUBLISHER { !self.has_rejecting_queue() && self.chance(25) } else { self.chance(15) };
         if is_transacted {
             self.steps.push(json!({"do": "select_tx", "on": channel}));
         } else if channel == PUBLISHER && self.chance(70) {
             self.steps.push(json!({"do": "confirm", "on": channel}));
         }
-        self.channels.insert(channel, Channel { is_transacted, may_hold_messages: false });
+        self.channels.insert(channel, Channel { is_transacted, ..Channel::default() });
     }
 
     fn forget_channels(&mut self, prefix: &str) {
@@ -193,7 +215,7 @@ impl Generator {
     }
 
     fn publish(&mut self) {
-        let channel = if self.chance(90) { PUBLISHER } else { self.pick(&WORKERS) };
+        let channel = if self.chance(90) || self.has_rejecting_queue() { PUBLISHER } else { self.pick(&WORKERS) };
         self.open(channel);
 
         let count = self.pick(&[1, 1, 1, 2, 2, 3, 3, 4, 6, 12, 25]);
@@ -213,19 +235,19 @@ impl Generator {
         if self.chance(20) {
             step["size"] = self.pick(&[10, 60, 300]).into();
         }
-        step["properties"] = self.properties();
+        step["properties"] = self.properties(channel);
 
         self.steps.push(step);
         self.maybe_end_transaction(channel);
     }
 
-    fn properties(&mut self) -> Json {
+    fn properties(&mut self, channel: &str) -> Json {
         let mut properties = json!({});
-        if let Some(mode) = self.pick(&[None, None, Some(1), Some(2), Some(2), Some(2)]) {
+        if let Some(mode) = self.pick(self.delivery_modes) {
             properties["delivery_mode"] = mode.into();
         }
-        if self.chance(35) {
-            properties["priority"] = self.priority().into();
+        if !self.channels[channel].is_transacted && self.chance(35) {
+            properties["priority"] = self.rng.u8(self.priorities.clone()).into();
         }
         if let Some(expiration_ms) = self.expiration_ms {
             properties["expiration"] = expiration_ms.into();
@@ -243,19 +265,28 @@ impl Generator {
         properties
     }
 
-    fn priority(&mut self) -> u8 {
-        self.rng.u8(0..=11)
+    fn consumers_on(&self, channel: &str) -> Vec<&Consumer> {
+        self.consumers.iter().filter(|consumer| consumer.channel == channel).collect()
     }
 
     fn consume(&mut self) {
         let queue = self.any_queue();
-        let has_consumer = self.consumers.iter().any(|consumer| consumer.queue.name == queue.name);
-        if has_consumer && self.chance(50) {
+        let rivals = self.consumers.iter().filter(|consumer| consumer.queue.name == queue.name);
+        let rival_priorities: Vec<i8> = rivals.map(|consumer| consumer.priority).collect();
+        if !rival_priorities.is_empty() && self.chance(40) {
             return;
         }
 
+        // Under a global prefetch count, RabbitMQ's queues race for the channel's capacity. Two consumers of one queue
+        // would race with the close of their channel.
         let channel = self.worker(&queue);
-        if self.chance(55) {
+        let is_repeated = self.consumers_on(channel).iter().any(|consumer| consumer.queue.name == queue.name);
+        if is_repeated || self.channels[channel].has_global_prefetch {
+            return;
+        }
+        if !self.channels[channel].may_hold_messages && !queue.is_quorum() && self.chance(15) {
+            self.set_global_prefetch(channel);
+        } else if self.consumers_on(channel).is_empty() && self.chance(60) {
             let count = self.pick(&[1, 1, 2, 3, 5, 0]);
             self.steps.push(json!({"do": "qos", "on": channel, "count": count}));
         }
@@ -264,17 +295,33 @@ impl Generator {
         let tag = format!("c{}", self.consumers_started);
         let mut step = json!({"do": "consume", "on": channel, "queue": queue.name, "consumer": tag});
         self.maybe_set(&mut step, "no_ack", 12);
-        self.maybe_set(&mut step, "exclusive", 6);
-        if self.chance(15) {
-            step["arguments"]["x-priority"] = self.rng.i8(-1..=2).into();
+        if !queue.is_quorum() && !queue.has_single_active_consumer() {
+            self.maybe_set(&mut step, "exclusive", 8);
         }
         if self.chance(5) {
             step["arguments"]["x-owner"] = "billing".into();
         }
 
+        let priority = self.consumer_priority(&queue, &rival_priorities);
+        if priority != 0 {
+            step["arguments"]["x-priority"] = priority.into();
+        }
+
         self.steps.push(step);
-        self.consumers.push(Consumer { tag, channel, queue });
+        self.consumers.push(Consumer { tag, channel, queue, priority });
         self.channels.entry(channel).or_default().may_hold_messages = true;
+    }
+
+    /// Returns a priority with which the queue's consumers have a definite rank.
+    fn consumer_priority(&mut self, queue: &Queue, rivals: &[i8]) -> i8 {
+        if queue.has_single_active_consumer() {
+            return if queue.is_quorum() { 0 } else { self.pick(&[0, 0, 0, 1]) };
+        }
+
+        match (rivals.iter().min(), rivals.iter().max()) {
+            (Some(lowest), Some(highest)) => self.pick(&[lowest - 1, highest + 1]),
+            _ => self.pick(&[0, 0, 0, 0, 0, 0, 5]),
+        }
     }
 
     fn get(&mut self) {
@@ -283,6 +330,10 @@ impl Generator {
         }
 
         let queue = self.any_queue();
+        if queue.is_quorum() && queue.has_single_active_consumer() {
+            return;
+        }
+
         let channel = self.worker(&queue);
         let mut step = json!({"do": "get", "on": channel, "queue": queue.name});
         self.maybe_set(&mut step, "no_ack", 25);
@@ -310,7 +361,7 @@ impl Generator {
         if verb != "reject" {
             self.maybe_set(&mut step, "multiple", 45);
         }
-        if verb != "ack" {
+        if verb != "ack" && self.may_requeue(channel) {
             self.maybe_set(&mut step, "requeue", 50);
         }
 
@@ -336,16 +387,24 @@ impl Generator {
     }
 
     fn recover(&mut self) {
-        if let Some(channel) = self.holder() {
+        if let Some(channel) = self.holder()
+            && self.may_requeue(channel)
+        {
             self.steps.push(json!({"do": "recover", "on": channel}));
         }
     }
 
+    fn set_global_prefetch(&mut self, channel: &'static str) {
+        self.steps.push(json!({"do": "qos", "on": channel, "count": self.rng.u8(1..=4), "global": true}));
+        self.channels.entry(channel).or_default().has_global_prefetch = true;
+    }
+
+    /// Changes the limit of a running consumer, as Celery does.
     fn change_prefetch(&mut self) {
-        if let Some(channel) = self.holder() {
-            let mut step = json!({"do": "qos", "on": channel, "count": self.rng.u8(0..=4)});
-            self.maybe_set(&mut step, "global", 50);
-            self.steps.push(step);
+        if let Some(channel) = self.holder()
+            && self.channels[channel].has_global_prefetch
+        {
+            self.set_global_prefetch(channel);
         }
     }
 
@@ -401,11 +460,11 @@ impl Generator {
                 let (name, value) = self.pick(&[
                     ("x-max-length", json!(7)),
                     ("x-message-ttl", json!(LONG_TTL_MS)),
-                    ("x-max-priority", json!(4)),
+                    if queue.is_quorum() { ("x-delivery-limit", json!(9)) } else { ("x-max-priority", json!(4)) },
                     ("x-queue-type", json!("classic")),
                     ("x-queue-type", json!("quorum")),
                     ("x-overflow", json!("drop-head")),
-                    ("x-single-active-consumer", json!(false)),
+                    ("x-single-active-consumer", json!(true)),
                     ("x-dead-letter-exchange", json!("$missing")),
                     ("x-owner", json!("shipping")),
                 ]);
@@ -423,11 +482,12 @@ impl Generator {
     fn delete_queue(&mut self) {
         let queue = self.any_queue();
         let mut step = json!({"do": "delete", "on": "a1", "queue": queue.name});
-        self.maybe_set(&mut step, "if_unused", 30);
-        self.maybe_set(&mut step, "if_empty", 40);
+        if !queue.is_quorum() {
+            self.maybe_set(&mut step, "if_unused", 30);
+            self.maybe_set(&mut step, "if_empty", 40);
+        }
         self.steps.push(step);
 
-        self.consumers.retain(|consumer| consumer.queue.name != queue.name);
         if self.chance(85) {
             self.declare(&queue);
         }

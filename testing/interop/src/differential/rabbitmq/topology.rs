@@ -3,6 +3,8 @@
 //! RabbitMQ does not order messages that reach a queue from two others. So each queue has its own dead-letter queue, which
 //! gets no other messages.
 
+use std::ops::RangeInclusive;
+
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
 
@@ -40,6 +42,23 @@ impl Queue {
 
     pub(super) fn is_quorum(&self) -> bool {
         self.argument("x-queue-type") == "quorum"
+    }
+
+    pub(super) fn has_single_active_consumer(&self) -> bool {
+        self.argument("x-single-active-consumer") == true
+    }
+
+    pub(super) fn has_limit(&self) -> bool {
+        !self.argument("x-max-length").is_null() || !self.argument("x-max-length-bytes").is_null()
+    }
+
+    pub(super) fn rejects_when_full(&self) -> bool {
+        self.argument("x-overflow") == "reject-publish"
+    }
+
+    /// Returns whether RabbitMQ may drop a requeued message although a consumer waits for it.
+    pub(super) fn drops_requeued(&self) -> bool {
+        self.has_limit() && !self.is_quorum() && !self.rejects_when_full()
     }
 
     pub(super) fn is_exclusive(&self) -> bool {
@@ -151,6 +170,12 @@ impl Topology {
         steps
     }
 
+    /// Returns the priorities of messages that both brokers order alike in all queues.
+    pub(super) fn comparable_priorities(&self) -> RangeInclusive<u8> {
+        let mut queues = self.queues.iter().chain(&self.side_queues);
+        if queues.any(Queue::is_quorum) { 0..=4 } else { 0..=11 }
+    }
+
     fn add_exchange(&mut self, rng: &mut Rng, number: u32) {
         let mut exchange = Exchange::new(format!("$x{number}"), pick(rng, &EXCHANGE_TYPES));
         if chance(rng, 25) {
@@ -215,13 +240,12 @@ impl Topology {
 
     fn add_dead_letter_route(&mut self, rng: &mut Rng, queue: &mut Queue, number: u32) {
         let mut target = Queue::plain(format!("$dead{number}"));
-        if chance(rng, 15) {
+        if !queue.is_quorum() && chance(rng, 20) {
             target.set("x-queue-type", "quorum");
         }
 
         // A retry queue returns its messages. They would race with the other messages that a limit removes.
-        let has_limit = !queue.argument("x-max-length").is_null() || !queue.argument("x-max-length-bytes").is_null();
-        if !has_limit && chance(rng, 20) {
+        if !queue.has_limit() && !queue.is_quorum() && !target.is_quorum() && chance(rng, 30) {
             target.set("x-message-ttl", SHORT_TTL_MS);
             target.set("x-dead-letter-exchange", "");
             target.set("x-dead-letter-routing-key", queue.name.clone());
@@ -268,7 +292,7 @@ fn draw_classic_options(rng: &mut Rng, queue: &mut Queue) {
         queue.declaration["exclusive"] = true.into();
     }
     if chance(rng, 25) {
-        queue.set("x-max-priority", pick(rng, &[1, 3, 5, 9, 10]));
+        queue.set("x-max-priority", pick(rng, &[1, 3, 5, 9]));
     }
 }
 
