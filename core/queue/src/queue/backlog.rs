@@ -109,6 +109,7 @@ impl Queue {
             return false;
         }
 
+        let ready_before = self.ready();
         let Queue { entries, marks, relocations, .. } = self;
         let cx = &mut Context::new(entries, turn, out);
         let progress = supersede(cx, contents);
@@ -118,7 +119,13 @@ impl Queue {
             return progress == Progress::OutOfBudget;
         }
 
-        relocations.may_drop(cx.entries, demand.blocked)
+        if relocations.may_drop(cx.entries, demand.blocked)
             && !relocations.drop_overflow(cx, marks, demand.blocked, &mut work)
+        {
+            return true;
+        }
+
+        // A browser may be waiting for the body of an entry that has just gone.
+        self.browsers.len() > 0 && self.ready() < ready_before
     }
 }
