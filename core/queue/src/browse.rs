@@ -152,7 +152,7 @@ impl Browsing<'_, '_> {
             let Some(list) = self.cx.entries.reader().list(level) else { continue };
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| match slot.packed.state() {
-                State::Acquired => !self.relocations.contains(level, slot.sequence),
+                State::Acquired => !browser.options.skips_acquired && !self.relocations.contains(level, slot.sequence),
                 State::Moving => browser.options.sees_moving,
                 _ => false,
             };

@@ -15,6 +15,8 @@ pub struct ConsumerOptions {
     pub exclusive: bool,
     /// A browser also sees the entries that are moving to another broker.
     pub sees_moving: bool,
+    /// A browser skips the entries that a consumer has acquired.
+    pub skips_acquired: bool,
 }
 
 /// Why a consumer stays attached although no client has subscribed through it.

@@ -7,7 +7,7 @@ use super::sender::{Sender, Sending};
 use super::shared::{Shared, Wait, exception, refusal};
 use super::subscriber::Subscriber;
 use super::transactions::{Transactor, Work};
-use super::{INVALID_FILTER, QUEUE_EXISTS, Stop, refuse};
+use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Operation, Published, Resumed};
 use crate::mail::{Answer, CloseReason, LinkRef};
@@ -333,7 +333,7 @@ impl Channel {
         shared: &mut Shared,
         names: &mut Destinations,
         packet: &Packet<'_>,
-        code: i32,
+        mut code: i32,
         error: &Error,
     ) -> Reply {
         if code != QUEUE_EXISTS {
@@ -349,6 +349,10 @@ impl Channel {
                 self.work.fail(broker, shared, error);
             }
             Packet::CloseConsumer { consumer } => self.end_consumer(broker, shared, names, *consumer, error),
+            // Only the topic's shard knows for certain that other consumers keep a different subscription of this name.
+            Packet::CreateSharedQueue { queue, .. } if !queue.durable && error.kind == ErrorKind::Locked => {
+                code = SUBSCRIPTION_DIFFERS;
+            }
             Packet::CreateConsumer { consumer } if !consumer.responds => {
                 self.end_consumer(broker, shared, names, consumer.id, error)
             }

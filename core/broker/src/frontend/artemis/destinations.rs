@@ -165,6 +165,7 @@ impl Source {
         }
         let mut options = ConsumerOptions::default();
         options.priority = priority;
+        options.skips_acquired = browses;
         if !filter.selector.trim().is_empty() {
             options.selector =
                 Some(Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?.into());

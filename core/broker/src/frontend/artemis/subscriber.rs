@@ -29,6 +29,7 @@ struct Flow {
     channel: u32,
     consumer: i64,
     is_stopped: bool,
+    browses: bool,
     /// A browser's deliveries, and those of a session that pre-acknowledges.
     needs_no_acks: bool,
     /// Bytes. A packet may begin while this is positive.
@@ -77,13 +78,14 @@ pub(super) struct Subscriber {
 impl Subscriber {
     pub(super) fn new(pump: Pump, source: Source, consumer: i64, pre_acknowledges: bool) -> Subscriber {
         let state = pump.consumer.state();
-        let needs_no_acks = pre_acknowledges || state.subscription.browses;
-        let flow = Flow { channel: state.link.link, consumer, needs_no_acks, ..Flow::default() };
+        let browses = state.subscription.browses;
+        let needs_no_acks = pre_acknowledges || browses;
+        let flow = Flow { channel: state.link.link, consumer, browses, needs_no_acks, ..Flow::default() };
         Subscriber { pump, source, awaits_turn: false, flow, held: Vec::new(), deferred: None }
     }
 
     pub(super) fn browses(&self) -> bool {
-        self.pump.consumer.state().subscription.browses
+        self.flow.browses
     }
 
     pub(super) fn allowed(&self) -> u32 {
@@ -269,7 +271,9 @@ impl Writer<'_> {
                 .wall_ms
                 .saturating_sub_unsigned(delivery.holder.map_or(env.broker_ms, |it| it.broker_ms)),
         };
-        let (consumer, count) = (flow.consumer, 1i32.saturating_add_unsigned(*deliveries));
+        // The count includes this delivery, unless a browser only looks at the message.
+        let count = i32::from(!flow.browses).saturating_add_unsigned(*deliveries);
+        let consumer = flow.consumer;
         let (packet, unsent) = match stored {
             Stored::Whole(content) => {
                 (Packet::Deliver { message: outgoing.whole(content, self.buffers, self.body), consumer, count }, 0)

@@ -10,7 +10,7 @@ pub(crate) use super::message::{CoreMessage, Property, message};
 use crate::world::World;
 use packhorse_artemis::*;
 use packhorse_broker::{Lost, Protocol};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The types of the client's exceptions.
 pub(crate) const NO_QUEUE: i32 = 100;
@@ -156,7 +156,7 @@ pub(crate) struct Delivery {
     pub(crate) consumer: i64,
     /// What acknowledgements repeat.
     pub(crate) id: i64,
-    /// 1 for the first delivery.
+    /// 1 for the first delivery. A browser gets the number of earlier deliveries.
     pub(crate) count: i32,
     pub(crate) message: CoreMessage,
 }
@@ -181,6 +181,8 @@ pub(crate) struct Core {
     /// The responses that the test has not looked at, by channel.
     responses: BTreeMap<i64, VecDeque<Response>>,
     events: Vec<String>,
+    /// The channel and the id of each browser.
+    browsers: BTreeSet<(i64, i64)>,
     /// Large messages whose last chunk is missing, by channel and consumer.
     unfinished: BTreeMap<(i64, i64), Delivery>,
 }
@@ -220,6 +222,7 @@ impl Core {
             last_correlation: 0,
             responses: BTreeMap::new(),
             events: Vec::new(),
+            browsers: BTreeSet::new(),
             unfinished: BTreeMap::new(),
         }
     }
@@ -426,6 +429,10 @@ impl Core {
 impl Core {
     /// Creates a consumer without credit.
     pub(crate) fn create_consumer(&mut self, world: &mut World, spec: ConsumerSpec<'_>) -> Response {
+        if spec.browses {
+            self.browsers.insert((self.channel, spec.id));
+        }
+
         let [queue, filter] = &mut <[Vec<u8>; 2]>::default();
         let consumer = NewConsumer {
             id: spec.id,
@@ -556,7 +563,7 @@ impl Core {
             Packet::ConsumerEnded { .. } => self.events.push("ended".into()),
             Packet::Deliver { message: Message { body, header }, consumer, count } => {
                 let message = CoreMessage::decode(&header, body);
-                self.on_delivery(Delivery { consumer, id: header.id, count, message });
+                self.on_delivery(channel, Delivery { consumer, id: header.id, count, message });
             }
             Packet::DeliverLarge { consumer, count, header, .. } => {
                 let message = CoreMessage::decode(&header, &[]);
@@ -569,19 +576,21 @@ impl Core {
                 if continues {
                     self.unfinished.insert((channel, consumer), delivery);
                 } else {
-                    self.on_delivery(delivery);
+                    self.on_delivery(channel, delivery);
                 }
             }
             other => self.responses.entry(channel).or_default().push_back(response_of(other)),
         }
     }
 
-    fn on_delivery(&mut self, delivery: Delivery) {
+    fn on_delivery(&mut self, channel: i64, delivery: Delivery) {
         if delivery.message.property(property::FORCED_DELIVERY).is_some() {
             return self.events.push("empty".into());
         }
 
-        let stars = "*".repeat(delivery.count as usize - 1);
+        let is_browsed = self.browsers.contains(&(channel, delivery.consumer));
+        let earlier = if is_browsed { delivery.count } else { delivery.count - 1 };
+        let stars = "*".repeat(earlier as usize);
         self.events.push(format!("{}{stars}", delivery.message.label()));
         self.deliveries.push(delivery);
     }

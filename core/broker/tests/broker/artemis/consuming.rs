@@ -221,6 +221,35 @@ fn a_browser_works_in_a_stopped_session_and_applies_its_filter() {
 }
 
 #[test]
+fn a_browser_skips_the_messages_that_a_consumer_holds() {
+    each(|world| {
+        world.fill("q", 1..=3);
+        let mut consumer = open(world, CONSUMER, 1);
+        assert_eq!(consumer.events(world), "1");
+        assert_eq!(peek(world, "q"), "2 3");
+
+        consumer.close(world);
+        assert_eq!(peek(world, "q"), "1 2 3");
+    });
+}
+
+#[test]
+fn browsing_does_not_count_as_a_delivery() {
+    each(|world| {
+        world.fill("q", [1, 2]);
+        let mut consumer = Core::connect_in(world, Mode::Transacted);
+        let id = consumer.consume(world, "q");
+        consumer.acknowledge(world, 1).ok();
+        consumer.close_consumer(world, id).ok();
+        consumer.close(world);
+
+        let mut browser = open(world, BROWSER, UNLIMITED);
+        assert_eq!(browser.delivery(world, 1).count, 1);
+        assert_eq!(browser.delivery(world, 2).count, 0);
+    });
+}
+
+#[test]
 fn a_rollback_does_not_restart_a_browser() {
     each(|world| {
         world.fill("q", [1, 2]);

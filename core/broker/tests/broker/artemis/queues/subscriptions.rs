@@ -339,3 +339,21 @@ fn an_oversized_filter_is_refused_even_if_it_is_blank() {
         Core::connect(world).create_queue(world, spec).fails(INVALID_FILTER, "got 140000");
     });
 }
+
+#[test]
+fn a_shared_non_durable_subscription_refuses_another_topic_or_filter() {
+    each(|world| {
+        let mut first = Core::connect(world);
+        first.create_shared_queue(world, SHARED_NON_DURABLE).ok();
+        first.consume(world, SHARED_NON_DURABLE.name);
+
+        let mut second = Core::connect(world);
+        let other_topic = QueueSpec { address: "other", ..SHARED_NON_DURABLE };
+        for core in [&mut first, &mut second] {
+            core.create_shared_queue(world, other_topic).fails(SUBSCRIPTION_DIFFERS, "topic");
+            core.create_shared_queue(world, SHARED_NON_DURABLE.filter("size > 1"))
+                .fails(SUBSCRIPTION_DIFFERS, "filter");
+            core.create_shared_queue(world, SHARED_NON_DURABLE).ok();
+        }
+    });
+}
