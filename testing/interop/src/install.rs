@@ -80,7 +80,12 @@ pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, 
     let downloads = cache.join("java");
     let to = downloads.join("differential");
 
-    java(&sources.join("differential/core"), "src", "Main", &to, &downloads).map_err(Missing::Broken)
+    let mut recipe =
+        java(&sources.join("differential/core"), "src", "Main", &to, &downloads).map_err(Missing::Broken)?;
+
+    // The optimizing compiler would take more processor time than it saves.
+    recipe.arguments.insert(0, "-XX:TieredStopAtLevel=1".into());
+    Ok(recipe)
 }
 
 fn require_tools(kind: Kind) -> Result<(), Missing> {

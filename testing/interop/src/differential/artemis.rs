@@ -1,6 +1,7 @@
 //! The suite that compares Packhorse with Artemis, through the JMS API of its Core client.
 
 mod generator;
+mod intended;
 mod profile;
 
 use super::Suite;
@@ -27,5 +28,5 @@ pub(super) const SUITE: Suite = Suite {
     broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
     install_client: install::differential_core,
     generate: generator::generate,
-    intended: &[],
+    intended: intended::DIFFERENCES,
 };

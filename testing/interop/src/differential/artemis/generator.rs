@@ -13,6 +13,9 @@ const MAX_CONNECTIONS: usize = 3;
 const MAX_SESSIONS: usize = 4;
 const MAX_CONSUMERS: usize = 4;
 
+/// More messages than a script sends.
+const ALL: u32 = 99;
+
 /// An action adds no step if it does not apply.
 type Action = fn(&mut Generator) -> Option<()>;
 
@@ -25,7 +28,7 @@ const ACTIONS: &[(u32, Action)] = &[
     (12, Generator::consume),
     (6, Generator::close_consumer),
     (16, Generator::send_batch),
-    (6, Generator::repeat_batch),
+    (12, Generator::repeat_batch),
     (20, Generator::receive),
     (4, Generator::fail_repeatedly),
     (8, Generator::complete_any),
@@ -56,6 +59,8 @@ struct Consumer {
     from: String,
     /// Identifies the queue or subscription, for whose messages consumers compete.
     source: String,
+    /// Whether it consumes from a subscription that ends with its last consumer.
+    is_transient: bool,
 }
 
 struct Temporary {
@@ -74,8 +79,23 @@ enum BranchState {
 struct Branch {
     name: String,
     /// The session that has worked in it most recently.
-    session: String,
+    session: Session,
     state: BranchState,
+}
+
+/// Messages that one session has sent together, and that the script may send again.
+struct Batch {
+    sends: Vec<Json>,
+    /// The session or branch in whose undecided transaction the batch is.
+    pending_in: Option<String>,
+    /// It has a duplicate id that both brokers remember if it was committed.
+    is_repeatable: bool,
+}
+
+impl Batch {
+    fn goes_to(&self, destination: &str) -> bool {
+        self.sends.iter().any(|send| send["to"] == destination)
+    }
 }
 
 struct Generator {
@@ -88,8 +108,7 @@ struct Generator {
     consumers: Vec<Consumer>,
     temporaries: Vec<Temporary>,
     branches: Vec<Branch>,
-    /// The `send` steps of each batch.
-    batches: Vec<Vec<Json>>,
+    batches: Vec<Batch>,
     may_have_dead_letters: bool,
 }
 
@@ -222,6 +241,7 @@ impl Generator {
 
         self.connections.retain(|connection| connection.name != name);
         self.temporaries.retain(|temporary| temporary.connection != name);
+        self.forget_unprepared(|branch| branch.session.connection.name == name);
         self.forget_sessions(|session| session.connection.name == name);
         Some(())
     }
@@ -235,7 +255,20 @@ impl Generator {
         self.connections.clear();
         self.temporaries.clear();
         self.forget_sessions(|_| true);
-        self.branches.retain(|branch| branch.state == BranchState::Prepared);
+        self.forget_unprepared(|_| true);
+
+        // Only Artemis stores the ids of non-persistent messages.
+        for batch in &mut self.batches {
+            batch.is_repeatable &= batch.sends.iter().all(|send| send["nonPersistent"] != true);
+        }
+    }
+
+    fn forget_unprepared(&mut self, is_lost: impl Fn(&Branch) -> bool) {
+        let ends = |branch: &mut Branch| is_lost(branch) && branch.state != BranchState::Prepared;
+        let ended: Vec<Branch> = self.branches.extract_if(.., ends).collect();
+        for branch in ended {
+            self.release_batches(&branch.name);
+        }
     }
 
     fn open_session(&mut self) -> Option<()> {
@@ -264,13 +297,39 @@ impl Generator {
 
     /// The client ends the work of a session in its branches before it closes the session.
     fn forget_sessions(&mut self, is_closed: impl Fn(&Session) -> bool) {
-        self.consumers.retain(|consumer| !is_closed(&consumer.session));
-        self.sessions.retain(|session| !is_closed(session));
+        self.forget_consumers(|consumer| is_closed(&consumer.session));
+
+        let closed: Vec<Session> = self.sessions.extract_if(.., |session| is_closed(session)).collect();
+        for session in closed {
+            self.release_batches(&session.name);
+        }
 
         for branch in &mut self.branches {
-            let has_session = self.sessions.iter().any(|session| session.name == branch.session);
-            if !has_session && branch.state != BranchState::Prepared {
+            if is_closed(&branch.session) && branch.state != BranchState::Prepared {
                 branch.state = BranchState::Ended;
+            }
+        }
+    }
+
+    fn forget_consumers(&mut self, is_closed: impl Fn(&Consumer) -> bool) {
+        let closed: Vec<Consumer> = self.consumers.extract_if(.., |consumer| is_closed(consumer)).collect();
+        for consumer in closed.iter().filter(|consumer| consumer.is_transient) {
+            self.forget_batches(&consumer.from);
+        }
+    }
+
+    /// Stops repeating batches to a topic that may lose its last subscription, with which Artemis deletes its ids.
+    fn forget_batches(&mut self, topic: &str) {
+        for batch in &mut self.batches {
+            batch.is_repeatable &= !batch.goes_to(topic);
+        }
+    }
+
+    /// A durable subscription may end, and the generator does not track which topic it has.
+    fn forget_all_topic_batches(&mut self) {
+        for topic in self.profile.destinations.clone() {
+            if !is_queue(topic) {
+                self.forget_batches(topic);
             }
         }
     }
@@ -303,6 +362,13 @@ impl Generator {
 
         let session = self.any_session()?;
         let from = self.any_destination()?;
+
+        // Artemis routes a message when it is sent, and Packhorse when it is committed.
+        let is_awaited = |batch: &Batch| batch.pending_in.is_some() && batch.goes_to(&from);
+        if !is_queue(&from) && self.batches.iter().any(is_awaited) {
+            return None;
+        }
+
         let name = self.new_name("consumer");
         let selector = self.any_selector();
         let mut step =
@@ -315,8 +381,13 @@ impl Generator {
             return None;
         }
 
+        if is_exclusive {
+            self.forget_all_topic_batches();
+        }
+
+        let is_transient = !is_queue(&from) && step["durable"] != true;
         self.push(step);
-        self.consumers.push(Consumer { name, session, from, source });
+        self.consumers.push(Consumer { name, session, from, source, is_transient });
         Some(())
     }
 
@@ -330,7 +401,10 @@ impl Generator {
 
         step["durable"] = kind.is_durable.into();
         step["shared"] = kind.is_shared.into();
-        step["noLocal"] = (!kind.is_shared && self.percent(20)).into();
+
+        // The client appends `noLocal` to the selector with AND, so Artemis applies it only to the last operand of an OR.
+        let has_or = step["selector"].as_str().is_some_and(|text| text.to_uppercase().contains(" OR "));
+        step["noLocal"] = (!kind.is_shared && self.percent(20) && !has_or).into();
         if !kind.is_durable && !kind.is_shared {
             return Some(step["consumer"].to_string());
         }
@@ -343,7 +417,7 @@ impl Generator {
     fn close_consumer(&mut self) -> Option<()> {
         let name = self.rng.choice(&self.consumers)?.name.clone();
         self.push(json!({"do": "close-consumer", "consumer": name}));
-        self.consumers.retain(|consumer| consumer.name != name);
+        self.forget_consumers(|consumer| consumer.name == name);
         Some(())
     }
 
@@ -355,26 +429,32 @@ impl Generator {
         let session = self.any_session()?;
         let name = *self.rng.choice(self.profile.subscription_names)?;
         self.push(json!({"do": "unsubscribe", "session": session.name, "subscription": name}));
+        self.forget_all_topic_batches();
         Some(())
     }
 
     fn send_batch(&mut self) -> Option<()> {
-        let mut batch = Vec::new();
+        let mut sends = Vec::new();
         for _ in 0..self.rng.usize(1..=3) {
             let to = self.any_destination()?;
-            batch.push(self.new_send(&to));
+            sends.push(self.new_send(&to));
         }
 
-        self.batches.push(batch.clone());
-        self.send(batch)
+        // A temporary destination may have ended by the time of a repetition.
+        let has_temporary = sends.iter().filter_map(|send| send["to"].as_str()).any(is_temporary);
+        let is_repeatable = !has_temporary && sends.iter().any(|send| send["id"].is_string());
+        self.batches.push(Batch { sends, pending_in: None, is_repeatable });
+        self.send(self.batches.len() - 1)
     }
 
     /// Sends a batch again, as an application does that is unsure of the outcome.
     fn repeat_batch(&mut self) -> Option<()> {
-        let has_id = |batch: &&Vec<Json>| batch.iter().any(|step| step["id"].is_string());
-        let candidates: Vec<&Vec<Json>> = self.batches.iter().filter(has_id).collect();
-        let batch = self.rng.choice(candidates)?.clone();
-        self.send(batch)
+        let index = self.rng.choice(0..self.batches.len())?;
+        let batch = &self.batches[index];
+        if !batch.is_repeatable || batch.pending_in.is_some() {
+            return None;
+        }
+        self.send(index)
     }
 
     fn new_send(&mut self, to: &str) -> Json {
@@ -397,11 +477,12 @@ impl Generator {
         step
     }
 
-    fn send(&mut self, batch: Vec<Json>) -> Option<()> {
+    fn send(&mut self, batch: usize) -> Option<()> {
         let session = self.any_session()?;
         self.enlist(&session);
 
-        for mut step in batch {
+        self.batches[batch].pending_in = self.transaction_of(&session);
+        for mut step in self.batches[batch].sends.clone() {
             step["session"] = session.name.clone().into();
             step["body"] = self.new_name("message").into();
             self.push(step);
@@ -416,7 +497,7 @@ impl Generator {
 
     fn receive(&mut self) -> Option<()> {
         let consumer = self.any_busy_consumer()?;
-        let count = self.rng.choice([1, 1, 2, 3, 9])?;
+        let count = self.rng.choice([1, 1, 2, 3, ALL])?;
         self.receive_from(&consumer, count);
 
         if self.percent(50) {
@@ -467,7 +548,13 @@ impl Generator {
         let session = self.any_session()?;
         let to = self.any_destination()?;
         self.enlist(&session);
-        self.push(json!({"do": "retry-dead-letter", "session": session.name, "to": to}));
+
+        // Outside a transaction, Artemis would drop the letter as a duplicate of itself. A topic may have forgotten the id.
+        let pending_in = self.transaction_of(&session);
+        let keeps_id = pending_in.is_some() && is_queue(&to);
+        let step = json!({"do": "retry-dead-letter", "session": session.name, "to": to, "keepId": keeps_id});
+        self.batches.push(Batch { sends: vec![step.clone()], pending_in, is_repeatable: false });
+        self.push(step);
 
         let succeeds = self.percent(85);
         self.complete(&session, succeeds);
@@ -504,15 +591,45 @@ impl Generator {
                 let index = self.rng.u8(..4);
                 self.push(json!({"do": "acknowledge", "session": name, "index": index}));
             }
-            (Mode::Transacted, true) => self.push(json!({"do": "commit", "session": name})),
-            (Mode::Transacted, false) => self.push(json!({"do": "rollback", "session": name})),
+            (Mode::Transacted, _) => {
+                self.push(json!({"do": if succeeds { "commit" } else { "rollback" }, "session": name}));
+                self.release_batches(name);
+            }
             (Mode::Xa, _) => self.complete_branch(session, succeeds),
-            (_, false) => self.push(json!({"do": "recover", "session": name})),
+            (_, false) => self.recover(session),
         }
     }
 
+    /// Returns the name of the session's transaction or branch, if it has one.
+    fn transaction_of(&self, session: &Session) -> Option<String> {
+        match session.mode {
+            Mode::Transacted => Some(session.name.clone()),
+            _ => self.active_branch(session).map(|index| self.branches[index].name.clone()),
+        }
+    }
+
+    fn release_batches(&mut self, transaction: &str) {
+        for batch in &mut self.batches {
+            batch.pending_in.take_if(|name| name == transaction);
+        }
+    }
+
+    /// Empties the client's buffers first, because Artemis would count a delivery for the first message in each.
+    fn recover(&mut self, session: &Session) {
+        if self.profile.prefetches {
+            for consumer in self.consumers.clone() {
+                if consumer.session.name == session.name {
+                    self.receive_from(&consumer, ALL);
+                }
+            }
+        }
+        self.push(json!({"do": "recover", "session": session.name}));
+    }
+
     fn active_branch(&self, session: &Session) -> Option<usize> {
-        self.branches.iter().position(|branch| branch.session == session.name && branch.state == BranchState::Active)
+        self.branches
+            .iter()
+            .position(|branch| branch.session.name == session.name && branch.state == BranchState::Active)
     }
 
     fn push_xa(&mut self, verb: &str, session: &Session, index: usize) {
@@ -526,7 +643,7 @@ impl Generator {
         }
 
         let name = self.new_name("branch");
-        self.branches.push(Branch { name, session: session.name.clone(), state: BranchState::Active });
+        self.branches.push(Branch { name, session: session.clone(), state: BranchState::Active });
         self.push_xa("xa-start", session, self.branches.len() - 1);
     }
 
@@ -555,7 +672,8 @@ impl Generator {
 
     fn decide_branch(&mut self, session: &Session, index: usize, commits: bool) {
         self.push_xa(if commits { "xa-commit" } else { "xa-rollback" }, session, index);
-        self.branches.remove(index);
+        let branch = self.branches.remove(index);
+        self.release_batches(&branch.name);
     }
 
     /// Resumes, joins, recovers or decides a branch that was left open, perhaps through another session.
@@ -565,11 +683,13 @@ impl Generator {
         let state = self.branches[index].state;
 
         let may_start = self.active_branch(&session).is_none();
-        let resumes = state == BranchState::Suspended && self.branches[index].session == session.name;
-        let joins = state == BranchState::Ended && self.percent(30);
+        let worker = &self.branches[index].session;
+        let resumes = state == BranchState::Suspended && worker.name == session.name;
+        let joins =
+            state == BranchState::Ended && worker.connection.name == session.connection.name && self.percent(40);
         if may_start && (resumes || joins) {
             self.push_xa("xa-start", &session, index);
-            self.branches[index].session = session.name;
+            self.branches[index].session = session;
             self.branches[index].state = BranchState::Active;
         } else if matches!(state, BranchState::Ended | BranchState::Prepared) {
             if self.percent(50) {

@@ -30,11 +30,13 @@ import org.apache.activemq.artemis.api.jms.ActiveMQJMSConstants;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnection;
 import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
 import org.apache.activemq.artemis.jms.client.ActiveMQDestination;
+import org.apache.activemq.artemis.jms.client.ActiveMQMessage;
 
 /** The JMS application that one script describes. Each step has taken effect in the broker before the next one begins. */
 final class Application {
     /** How long a broker gets for work that no response waits for, at the normal pace. */
     private static final int QUIET_MILLISECONDS = 40;
+    private static final int RECEIVE_MILLISECONDS = 250;
     private static final Map<String, ActiveMQConnectionFactory> FACTORIES = new ConcurrentHashMap<>();
     private static final Map<String, Integer> MODES = Map.of(
         "auto", Session.AUTO_ACKNOWLEDGE,
@@ -118,7 +120,7 @@ final class Application {
 
     private JsonElement work(Step step, OpenSession session) throws JMSException, XAException, InterruptedException {
         switch (step.text("do")) {
-            case "send" -> send(step, session.jms());
+            case "send" -> send(step, session);
             case "consume" -> consume(step, session);
             case "browse" -> {
                 Queue queue = (Queue) destination(step.text("from"), session.jms());
@@ -138,7 +140,7 @@ final class Application {
             }
             default -> {
                 Step.skipUnless(session.resource() != null);
-                return branches.run(step, session.resource());
+                return branches.run(step, (XAConnection) session.connection(), session.resource());
             }
         }
         return Observe.OK;
@@ -182,6 +184,7 @@ final class Application {
                     branches.delist(session.resource());
                 }
             }
+            branches.rollBackUnprepared((XAConnection) connection);
         } finally {
             connections.values().remove(connection);
             sessions.values().removeIf(session -> session.connection() == connection);
@@ -254,8 +257,8 @@ final class Application {
         }
     }
 
-    private void send(Step step, Session session) throws JMSException {
-        Message message = session.createTextMessage(step.text("body"));
+    private void send(Step step, OpenSession session) throws JMSException {
+        Message message = session.jms().createTextMessage(step.text("body"));
         message.setStringProperty("script", script);
         message.setStringProperty("name", step.text("body"));
         if (step.text("color") != null) {
@@ -269,9 +272,10 @@ final class Application {
         }
 
         int mode = step.flag("nonPersistent") ? DeliveryMode.NON_PERSISTENT : DeliveryMode.PERSISTENT;
-        try (MessageProducer producer = session.createProducer(destination(step.text("to"), session))) {
+        try (MessageProducer producer = session.jms().createProducer(destination(step.text("to"), session.jms()))) {
             producer.send(message, mode, step.number("priority", Message.DEFAULT_PRIORITY), 0);
         }
+        branches.noteWork(session.resource());
     }
 
     private void consume(Step step, OpenSession session) throws JMSException {
@@ -308,19 +312,29 @@ final class Application {
         awaitQuiet();
     }
 
-    private static List<Message> receive(OpenConsumer consumer, int count) throws JMSException {
+    private List<Message> receive(OpenConsumer consumer, int count) throws JMSException {
         List<Message> messages = new ArrayList<>();
         while (messages.size() < count) {
-            Message message = consumer.jms().receiveNoWait();
+            Message message = receiveNext(consumer);
             if (message == null) {
                 break;
             }
             messages.add(message);
+            branches.noteWork(consumer.session().resource());
         }
 
         consumer.session().unacknowledged().addAll(messages);
         awaitBroker(consumer.session());
         return messages;
+    }
+
+    /**
+     * Both calls ask the broker before they return null. When receiveNoWait finds a message, the answer stays in the buffer.
+     * The next rollback turns that answer into credit, and a consumer without a window would then prefetch after all.
+     */
+    private Message receiveNext(OpenConsumer consumer) throws JMSException {
+        boolean prefetches = consumer.session().connection().getSessionFactory().getServerLocator().getConsumerWindowSize() > 0;
+        return prefetches ? consumer.jms().receiveNoWait() : consumer.jms().receive((long) RECEIVE_MILLISECONDS * pace);
     }
 
     static List<Message> browse(Session session, Queue queue, String selector) throws JMSException {
@@ -349,6 +363,9 @@ final class Application {
         Message letter = DeadLetters.takeFirst(session, script);
         Step.skipUnless(letter != null);
         JsonObject seen = Observe.message(letter);
+        if (!step.flag("keepId")) {
+            ((ActiveMQMessage) letter).getCoreMessage().removeProperty(Observe.DUPLICATE_ID);
+        }
 
         try (MessageProducer producer = session.createProducer(to)) {
             producer.send(letter);
@@ -378,7 +395,7 @@ final class Application {
     private void collectLeftovers(JsonObject seen) throws Exception {
         try (ActiveMQConnection connection = (ActiveMQConnection) factory(false).createXAConnection()) {
             connection.start();
-            seen.add("branches", branches.completeAll(((XAConnection) connection).createXASession().getXAResource()));
+            branches.commitPrepared((XAConnection) connection);
 
             awaitQuiet();
             seen.add("deadLetters", Observe.messages(DeadLetters.takeAll(connection.createSession(), script)));

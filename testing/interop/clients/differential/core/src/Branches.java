@@ -1,8 +1,11 @@
 import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonPrimitive;
+import jakarta.jms.JMSException;
+import jakarta.jms.XAConnection;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.TreeSet;
@@ -18,8 +21,10 @@ final class Branches {
     private static final class Branch {
         private Xid xid;
         private State state;
+        private XAConnection connection;
         /** The resource that has worked in the branch most recently. */
         private XAResource worker;
+        private boolean hasWork;
     }
 
     private final byte[] globalId;
@@ -29,14 +34,14 @@ final class Branches {
         globalId = script.getBytes(StandardCharsets.UTF_8);
     }
 
-    JsonElement run(Step step, XAResource resource) throws XAException {
+    JsonElement run(Step step, XAConnection connection, XAResource resource) throws XAException {
         switch (step.text("do")) {
-            case "xa-start" -> start(step.text("branch"), resource);
+            case "xa-start" -> start(step.text("branch"), connection, resource);
             case "xa-suspend" -> end(step.find("branch", branches), resource, XAResource.TMSUSPEND, State.SUSPENDED);
             case "xa-end" -> end(step.find("branch", branches), resource, XAResource.TMSUCCESS, State.ENDED);
             case "xa-fail" -> end(step.find("branch", branches), resource, XAResource.TMFAIL, State.FAILED);
             case "xa-prepare" -> {
-                return prepare(step.find("branch", branches), resource);
+                return prepare(step, resource);
             }
             case "xa-commit" -> commit(step, resource);
             case "xa-rollback" -> rollBack(step, resource);
@@ -48,8 +53,15 @@ final class Branches {
         return Observe.OK;
     }
 
+    /** Records that the session of this resource has sent or received a message. */
+    void noteWork(XAResource resource) {
+        for (Branch branch : branches.values()) {
+            branch.hasWork |= branch.worker == resource && branch.state == State.ACTIVE;
+        }
+    }
+
     /** Starts a new branch, resumes a suspended one, or joins one that has ended. */
-    private void start(String name, XAResource resource) throws XAException {
+    private void start(String name, XAConnection connection, XAResource resource) throws XAException {
         for (Branch other : branches.values()) {
             Step.skipUnless(other.worker != resource || other.state != State.ACTIVE);
         }
@@ -58,13 +70,14 @@ final class Branches {
         if (branch == null) {
             branch = new Branch();
             branch.xid = new XidImpl(name.getBytes(StandardCharsets.UTF_8), 1, globalId);
+            branch.connection = connection;
             resource.start(branch.xid, XAResource.TMNOFLAGS);
             branches.put(name, branch);
         } else if (branch.state == State.SUSPENDED) {
             Step.skipUnless(branch.worker == resource);
             resource.start(branch.xid, XAResource.TMRESUME);
         } else {
-            Step.skipUnless(branch.state == State.ENDED);
+            Step.skipUnless(branch.state == State.ENDED && branch.connection == connection);
             resource.start(branch.xid, XAResource.TMJOIN);
         }
 
@@ -72,7 +85,7 @@ final class Branches {
         branch.worker = resource;
     }
 
-    private void end(Branch branch, XAResource resource, int flag, State next) throws XAException {
+    private static void end(Branch branch, XAResource resource, int flag, State next) throws XAException {
         Step.skipUnless(branch.state == State.ACTIVE && branch.worker == resource);
 
         branch.state = State.FAILED;
@@ -80,13 +93,20 @@ final class Branches {
         branch.state = next;
     }
 
-    private JsonElement prepare(Branch branch, XAResource resource) throws XAException {
-        Step.skipUnless(branch.state == State.ENDED);
+    /** Skips a branch without work, for which only Packhorse votes read-only. */
+    private JsonElement prepare(Step step, XAResource resource) throws XAException {
+        Branch branch = step.find("branch", branches);
+        Step.skipUnless(branch.state == State.ENDED && branch.hasWork);
 
-        branch.state = State.FAILED;
-        int vote = resource.prepare(branch.xid);
+        // Any result but XA_OK ends the branch.
+        branches.remove(step.text("branch"));
+        if (resource.prepare(branch.xid) != XAResource.XA_OK) {
+            return new JsonPrimitive("read-only");
+        }
+
         branch.state = State.PREPARED;
-        return new JsonPrimitive(vote == XAResource.XA_OK ? "ok" : "read-only");
+        branches.put(step.text("branch"), branch);
+        return Observe.OK;
     }
 
     private void commit(Step step, XAResource resource) throws XAException {
@@ -122,10 +142,26 @@ final class Branches {
     /** Ends the resource's work before its session closes, as an application server does. */
     void delist(XAResource resource) throws XAException {
         for (Branch branch : branches.values()) {
-            if (branch.worker == resource && (branch.state == State.ACTIVE || branch.state == State.SUSPENDED)) {
-                branch.state = State.FAILED;
-                resource.end(branch.xid, XAResource.TMSUCCESS);
-                branch.state = State.ENDED;
+            if (branch.worker == resource && branch.state == State.ACTIVE) {
+                end(branch, resource, XAResource.TMSUCCESS, State.ENDED);
+            }
+        }
+
+        for (Branch branch : branches.values()) {
+            if (branch.worker == resource && branch.state == State.SUSPENDED) {
+                resource.start(branch.xid, XAResource.TMRESUME);
+                branch.state = State.ACTIVE;
+                end(branch, resource, XAResource.TMSUCCESS, State.ENDED);
+            }
+        }
+    }
+
+    /** Rolls back the unprepared branches of a connection that is about to close, which Artemis would leave to a timeout. */
+    void rollBackUnprepared(XAConnection connection) throws XAException, JMSException {
+        for (Branch branch : List.copyOf(branches.values())) {
+            if (branch.connection == connection && branch.state != State.PREPARED) {
+                branches.values().remove(branch);
+                connection.createXASession().getXAResource().rollback(branch.xid);
             }
         }
     }
@@ -135,21 +171,10 @@ final class Branches {
         branches.values().removeIf(branch -> branch.state != State.PREPARED);
     }
 
-    /** Commits the prepared branches and rolls back the others. Returns the outcome for each. */
-    JsonArray completeAll(XAResource resource) {
-        JsonArray seen = new JsonArray();
+    /** Commits the branches that are still in doubt. */
+    void commitPrepared(XAConnection connection) throws XAException, JMSException {
         for (Branch branch : branches.values()) {
-            try {
-                if (branch.state == State.PREPARED) {
-                    resource.commit(branch.xid, false);
-                } else {
-                    resource.rollback(branch.xid);
-                }
-                seen.add(Observe.OK);
-            } catch (XAException error) {
-                seen.add(Observe.error(error));
-            }
+            connection.createXASession().getXAResource().commit(branch.xid, false);
         }
-        return seen;
     }
 }
