@@ -1,4 +1,4 @@
-//! The arguments of queues, exchanges and consumers. One that begins with `x-` takes effect or is refused by name.
+//! The arguments of queues, exchanges and consumers. As in RabbitMQ, unknown ones are ignored.
 
 use crate::content::amqp091::Incoming;
 use crate::error::{Error, ErrorKind};
@@ -8,20 +8,9 @@ use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, 
 use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;
 
-/// These tune RabbitMQ's storage and replication, and do not change what an application receives.
-const HINTS: [&str; 11] = [
-    "x-queue-mode",
-    "x-queue-version",
-    "x-queue-master-locator",
-    "x-queue-leader-locator",
-    "x-quorum-initial-group-size",
-    "x-quorum-target-group-size",
-    "x-ha-policy",
-    "x-max-in-memory-length",
-    "x-max-in-memory-bytes",
-    "x-dead-letter-strategy",
-    "x-cancel-on-ha-failover",
-];
+/// The beginnings of the arguments that RabbitMQ or its plugins act on, and Packhorse cannot.
+const UNSUPPORTED: [&str; 6] =
+    ["x-stream-", "x-max-age", "x-initial-cluster-size", "x-credit", "x-message-deduplication", "x-cache-"];
 
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 
@@ -49,7 +38,7 @@ pub(crate) fn canonical(table: Table<'_>) -> bytes::Bytes {
 }
 
 fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
-    let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-") && !HINTS.contains(&name);
+    let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-");
     table.iter().filter(move |(name, value)| counts(name) && *value != Value::Void).map(move |(name, value)| Argument {
         owner,
         name,
@@ -63,8 +52,12 @@ impl<'a> Argument<'a> {
         refuse(format!("invalid arg '{}' for {}: {rule}, got {value:.60}", self.name.escape_debug(), self.owner))
     }
 
-    fn unsupported<T>(self) -> Result<T, Error> {
-        self.invalid("it is not supported")
+    /// Refuses an argument that has no effect here, if it would have one in RabbitMQ.
+    fn ignore(self) -> Result<(), Error> {
+        if UNSUPPORTED.iter().any(|prefix| self.name.starts_with(prefix)) {
+            return self.invalid("it is not supported");
+        }
+        Ok(())
     }
 
     fn number(self, range: RangeInclusive<i64>) -> Result<i64, Error> {
@@ -88,7 +81,7 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
         (format!("queue {:.120}", super::located(name.as_str())), SortedMap::new(), PolicyPatch::default());
     let mut set = |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
     CLASSIC.iter().chain(QUORUM.iter().filter(|_| is_quorum)).try_for_each(|(setting, value)| set(*setting, value))?;
-    if table.iter().any(|(name, _)| name.starts_with("x-max-length") || name == "x-overflow") {
+    if table.iter().any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow")) {
         set("full", &"drop-oldest").and(set("limit_ready_only", &true))?;
     }
     for argument in significant(&owner, table) {
@@ -117,7 +110,10 @@ pub(crate) fn queue(name: &QueueName, table: Table<'_>) -> Result<(Vec<(String, 
             }
             ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => _ = argument.text()?,
             ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
-            _ => argument.unsupported()?,
+            _ => {
+                argument.ignore()?;
+                continue;
+            }
         }
         shown.insert(
             argument.name.into(),
@@ -133,7 +129,7 @@ pub(crate) fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> 
         match argument.name {
             "alternate-exchange" => alternate = Some(argument.text()?.into()),
             "x-delayed-type" if delays => kind = argument.text()?,
-            _ => argument.unsupported()?,
+            _ => argument.ignore()?,
         }
     }
     let Some(kind) = ExchangeKind::by_name(kind) else {
@@ -151,7 +147,7 @@ pub(crate) fn consumer_options(table: Table<'_>, is_exclusive: bool) -> Result<(
         match argument.name {
             "x-priority" => options.priority = argument.number(i32::MIN.into()..=i32::MAX.into())? as i32,
             CONSUMER_TIMEOUT => timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64),
-            _ => argument.unsupported()?,
+            _ => argument.ignore()?,
         }
     }
     Ok((options, timeout_ms))

@@ -74,7 +74,7 @@ impl<P> Home<P> {
             }
             Gathered::Gone => {
                 txn.parts.remove(&queue);
-                txn.cause.get_or_insert(Cause::QueueGone);
+                txn.record_failure(Cause::QueueGone);
             }
         }
         self.gathered_all(id, turn, out);

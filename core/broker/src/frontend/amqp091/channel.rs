@@ -5,7 +5,7 @@ use super::declare::Declarer;
 use super::publisher::Publisher;
 use super::shared::{Shared, Wait};
 use super::{CHANNEL_ERROR, NOT_IMPLEMENTED, PRECONDITION_FAILED, Stop, refuse};
-use crate::links::{Asker, Broker, RETURN_SEEN, TxnRequest, TxnResponse};
+use crate::links::{Asker, Broker, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
 use crate::mail::{Answer, CloseReason, LinkRef, TxnHandle};
 use crate::session::{LinkEnd, LinkPart, Part};
 use packhorse_amqp091::{Frame, Method};
@@ -181,12 +181,26 @@ impl Channel {
         shared.retry_after(Wait::Transaction(self.id))
     }
 
-    pub(super) fn on_txn_response(&mut self, shared: &mut Shared, tag: u64, response: TxnResponse) -> Result<(), Stop> {
+    pub(super) fn on_txn_response(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        tag: u64,
+        response: TxnResponse,
+    ) -> Result<(), Stop> {
         match response {
             _ if self.state != State::Open => {}
-            TxnResponse::Begun(_, handle) => (self.txn, shared.wait) = (Some(handle), None),
+            TxnResponse::Begun(_, handle) => {
+                // A publisher cannot know the queues of an exchange, and other clients may delete them at any time.
+                shared.session.txns.mark_txn(broker, TxnMark::OutlivesQueues(handle));
+                self.txn = Some(handle);
+                shared.wait = None;
+            }
             _ if tag == ROLLBACK => shared.write(self.id, Method::TxRollbackOk),
-            TxnResponse::Discharged => shared.write(self.id, Method::TxCommitOk),
+            TxnResponse::Discharged => {
+                shared.write(self.id, Method::TxCommitOk);
+                self.consumers.on_committed(broker, shared);
+            }
             TxnResponse::Failed(error) => return refuse(PRECONDITION_FAILED, error.text),
             TxnResponse::Xa(_) | TxnResponse::Status(_) => {}
         }

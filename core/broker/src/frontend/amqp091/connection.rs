@@ -211,7 +211,7 @@ impl Connection {
                 if let (_, Some((asker, response))) = shared.session.txns.on_txn_answer(broker, answer)
                     && let Some(channel) =
                         self.channels.get_mut(&(asker.link.link as u16)).filter(|it| it.link == asker.link)
-                    && let Err(Stop::Failed(code, text)) = channel.on_txn_response(shared, asker.tag, response)
+                    && let Err(Stop::Failed(code, text)) = channel.on_txn_response(broker, shared, asker.tag, response)
                 {
                     self.raise(broker, asker.link.link as u16, code, &text, Method::TxCommit.id());
                 }

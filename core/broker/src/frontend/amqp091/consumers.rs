@@ -41,6 +41,9 @@ pub(super) struct Consumers {
     prefetch: u32,
     /// What the open transaction settles.
     deferred: Vec<(Sent, Outcome)>,
+    /// The settlements from a commit's first requeue on. Their credit waits for the commit, or a later message would
+    /// overtake the requeued one.
+    committing: Vec<Sent>,
     /// The temporary queue for direct replies, and the link that keeps it once that is open.
     replies: Option<(QueueName, Option<Box<Producer>>)>,
 }
@@ -335,12 +338,16 @@ impl Consumers {
         for _ in range.clone() {
             let sent = self.ledger.unacked.remove(range.start).expect("the range was found");
             if defers {
-                self.deferred.push((sent, outcome.clone()))
+                self.deferred.push((sent, outcome.clone()));
             } else {
-                self.settle_one(broker, shared, sent, outcome.clone(), None)
+                self.settle_one(broker, shared, sent, outcome.clone(), None);
+                self.release_credit(shared, sent);
             }
         }
-        if self.ledger.global_prefetch != u32::MAX {
+
+        // The credit must reach the queue together with a returned message, or a consumer of lower priority gets it.
+        let has_requeued = !defers && *outcome == RETURN_SEEN;
+        if has_requeued || self.ledger.global_prefetch != u32::MAX {
             self.run_all(broker, shared);
         }
         Ok(())
@@ -354,27 +361,52 @@ impl Consumers {
         outcome: Outcome,
         txn: Option<TxnHandle>,
     ) {
-        self.ledger.consumed -= u32::from(sent.is_consumed);
-
         // The queue may have been deleted.
-        let Some(Subscriber { pump, terms, awaits_turn }) = self.all.get_mut(&sent.subscriber) else { return };
+        let Some(Subscriber { pump, .. }) = self.all.get_mut(&sent.subscriber) else { return };
         pump.consumer.settle(
             broker,
             &mut shared.session.txns,
             Settlement { delivery: sent.delivery, outcome: Some(outcome), confirm: None, txn },
         );
-        (terms.unacked, shared.is_dirty) = (terms.unacked - 1, true);
+        shared.is_dirty = true;
+    }
+
+    /// Stops counting a settled delivery against the prefetch limits.
+    fn release_credit(&mut self, shared: &mut Shared, sent: Sent) {
+        self.ledger.consumed -= u32::from(sent.is_consumed);
+
+        let Some(Subscriber { terms, awaits_turn, .. }) = self.all.get_mut(&sent.subscriber) else { return };
+        terms.unacked -= 1;
         // The credit for all acknowledgements of a turn is passed on at its end.
         if !std::mem::replace(awaits_turn, true) {
             shared.turns.push_back(terms.link);
         }
     }
 
+    pub(super) fn on_committed(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if self.committing.is_empty() {
+            return;
+        }
+
+        for sent in std::mem::take(&mut self.committing) {
+            self.release_credit(shared, sent);
+        }
+        self.run_all(broker, shared);
+    }
+
     /// Passes the deferred settlements to the transaction that commits, or else makes their messages unacknowledged again.
     pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, commits: Option<TxnHandle>) {
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         if commits.is_some() {
-            deferred.for_each(|(sent, outcome)| self.settle_one(broker, shared, sent, outcome, commits));
+            for (sent, outcome) in deferred {
+                if outcome == RETURN_SEEN || !self.committing.is_empty() {
+                    self.committing.push(sent);
+                } else {
+                    self.release_credit(shared, sent);
+                }
+                self.settle_one(broker, shared, sent, outcome, commits);
+            }
+
             if self.ledger.global_prefetch != u32::MAX {
                 self.run_all(broker, shared);
             }

@@ -136,7 +136,7 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
             ("exchange hidden topic", "406"),
             ("queue q x-message-ttl=5", "406"),
             ("queue s x-queue-type=stream", "406"),
-            ("queue s x-unknown=1", "406"),
+            ("queue s x-max-age=1D", "406"),
             ("send - q x expiration=soon", "406"),
             ("ack 1", "406"),
             ("commit", "406"),
@@ -152,5 +152,16 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
             world.pass(1_100);
             assert!(world.pipes[c.pipe].closed);
         }
+    });
+}
+
+#[test]
+fn a_transaction_returns_messages_without_a_queue_only_when_it_commits() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "transacted; send - absent a +mandatory", "");
+        c.expect(world, "rollback; send - absent b c +mandatory", "");
+        c.expect(world, "commit", "returned:b returned:c");
+        c.expect(world, "commit", "");
     });
 }

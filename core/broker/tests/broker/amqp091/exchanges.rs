@@ -109,3 +109,20 @@ fn a_stomp_subscription_is_bound_while_it_lasts() {
         }
     });
 }
+
+#[test]
+fn a_transaction_commits_its_other_copies_although_one_queue_is_deleted() {
+    for body in ["x", "2000000"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, "queue gone; queue kept; bind amq.fanout gone -; bind amq.fanout kept -", "");
+            c.expect(world, &format!("transacted; send amq.fanout - {body}"), "");
+
+            Rabbit::connect(world).expect(world, "delete gone", "");
+            c.expect(world, "commit", "");
+
+            world.crash(1);
+            Rabbit::connect(world).drain(world, "kept", body);
+        });
+    }
+}

@@ -73,3 +73,27 @@ fn a_count_for_each_consumer_replaces_the_limit() {
         c.expect(world, "queue q; send - q a b c d; qos 1 +global; qos 3; consume q", "a b c");
     });
 }
+
+#[test]
+fn a_requeued_message_returns_to_the_consumer_with_the_highest_priority() {
+    each(|world| {
+        let mut high = Rabbit::connect(world);
+        let mut low = Rabbit::connect(world);
+        high.expect(world, "queue q; qos 1; consume q x-priority=1", "");
+        low.expect(world, "consume q", "");
+
+        high.expect(world, "send - q x", "x");
+        high.expect(world, "reject 1 +requeue", "*x");
+    });
+}
+
+#[test]
+fn a_message_that_a_transaction_requeues_is_not_overtaken() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q; send - q a b; qos 1; consume q", "a");
+
+        c.expect(world, "transacted; reject 1 +requeue; commit", "*a");
+        c.expect(world, "ack 2; commit", "b");
+    });
+}

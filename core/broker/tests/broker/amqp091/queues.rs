@@ -194,21 +194,20 @@ fn a_queue_with_only_unacknowledged_messages_counts_as_empty() {
 }
 
 #[test]
-fn a_transaction_returns_messages_without_a_queue_only_when_it_commits() {
-    each(|world| {
-        let mut c = Rabbit::connect(world);
-        c.expect(world, "transacted; send - absent a +mandatory", "");
-        c.expect(world, "rollback; send - absent b c +mandatory", "");
-        c.expect(world, "commit", "returned:b returned:c");
-        c.expect(world, "commit", "");
-    });
-}
-
-#[test]
 fn only_the_broker_chooses_a_generated_name() {
     each(|world| {
         let mut c = Rabbit::connect(world);
         c.expect(world, "queue amq.gen-of-a-client-that-is-away +exclusive", "403");
         c.expect(world, "queue - +exclusive; count -", "0/0");
+    });
+}
+
+#[test]
+fn an_applications_own_arguments_are_ignored() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-owner=billing; exchange e fanout x-owner=billing; bind e q -", "");
+        c.expect(world, "queue q x-owner=shipping; queue q; exchange e fanout", "");
+        c.expect(world, "send e - x; consume q x-owner=billing", "x");
     });
 }
