@@ -106,13 +106,14 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
 
     let mut attempts = 0;
     let answer = loop {
-        while is_forced && delete_queues(&app, caller, &prefix).await? {}
-
+        // The first attempt comes before any queue is deleted, because it may be refused for another reason.
         attempts += 1;
         match change(&app, caller, RoutingCommand::HostDelete(name.clone())).await {
             Err(problem) if is_forced && problem.status == StatusCode::CONFLICT && attempts < MAX_ATTEMPTS => {}
             result => break result?,
         }
+
+        while delete_queues(&app, caller, &prefix).await? {}
     };
 
     if !app.node.access().is_open() {

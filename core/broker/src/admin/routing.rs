@@ -4,8 +4,8 @@ mod shapes;
 
 use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
-    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, Reply, RoutingCommand, RoutingReply, TopicReply,
-    VirtualHost,
+    BindingDefinition, ExchangeDefinition, QueueDeclaration, Refusal, RefusalKind, Reply, RoutingCommand, RoutingReply,
+    TopicReply, VirtualHost,
 };
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction};
@@ -163,6 +163,16 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
     let (prefix, absent) =
         (host_prefix(name), || missing("vhost-not-found", format!("there is no virtual host {name:?}")));
     let limits = *editor.topology.hosts().by_prefix().get(&prefix).ok_or_else(absent)?;
+
+    // That node would bring its queues back, and a later host of the same name would get their messages.
+    if let Some(node) = editor.cx.unreachable_node() {
+        let detail = format!(
+            "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \
+             the node is back, or remove it with `cluster abandon-peer`"
+        );
+        return Err(Refusal { kind: RefusalKind::Unavailable, code: "node-unreachable", detail });
+    }
+
     match editor.topology.count_in_host(&prefix) {
         _ if prefix.is_empty() => Err(conflict("vhost-in-use", "the virtual host / cannot be deleted".into())),
         count @ 1.. => Err(conflict(

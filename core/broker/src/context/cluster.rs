@@ -68,10 +68,16 @@ impl Context {
         });
     }
 
+    /// Returns the name of another node whose state this one does not know, if there is any.
+    pub(crate) fn unreachable_node(&self) -> Option<&str> {
+        let member = self.members.others.values().find(|member| member.path.is_none() || member.is_synchronizing)?;
+        Some(&member.name)
+    }
+
     /// Makes the error for a missing definition retryable if a node that cannot be asked may have the definition.
     pub(crate) fn not_found(&self, text: String) -> Error {
-        let cause = match self.members.others.values().find(|member| member.path.is_none() || member.is_synchronizing) {
-            Some(member) => format!("node \"{}\" is unreachable and may have it", member.name),
+        let cause = match self.unreachable_node() {
+            Some(node) => format!("node \"{node}\" is unreachable and may have it"),
             None if self.network.cluster.is_none() || self.members.is_complete => {
                 return Error::new(ErrorKind::NotFound, text);
             }

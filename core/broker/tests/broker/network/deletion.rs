@@ -3,10 +3,11 @@
 use super::fairness::clusters;
 use super::{A, B, C};
 use crate::amqp091::client::Rabbit;
+use crate::amqp091::virtual_hosts::put_host;
 use crate::coordinator::controlled;
 use crate::world::{Mesh, number};
 use packhorse_amqp10::transaction::{Request, XaEnd, XaPrepare, XaRollback, XaStart, flags};
-use packhorse_broker::Command;
+use packhorse_broker::{Command, Reply, RoutingCommand, TopicCommand};
 
 /// Runs commands on a new connection, and returns what it has received a second later.
 fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
@@ -85,5 +86,24 @@ fn a_deletion_that_one_node_must_refuse_changes_nothing_on_the_others() {
         assert_eq!(run(mesh, C, "send amq.direct k y +mandatory"), "");
         assert_eq!(mesh.depths("q"), [1, 0, 1]);
         ask(mesh, Request::Rollback(XaRollback { format_id, global_id, branch_qualifier }));
+    });
+}
+
+#[test]
+fn a_virtual_host_is_not_deleted_while_a_node_may_hold_its_messages() {
+    clusters(|mesh| {
+        let delete = || Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete("shop".into())));
+        mesh.execute(A, put_host("shop", None));
+        mesh.isolated = vec![C];
+        mesh.cut(C);
+        mesh.pass(15_000);
+
+        let reply = mesh.execute(A, delete());
+        assert!(matches!(&reply, Reply::Refused(refusal) if refusal.code == "node-unreachable"), "{reply:?}");
+
+        mesh.isolated.clear();
+        mesh.pass(15_000);
+        let reply = mesh.execute(A, delete());
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
     });
 }
