@@ -732,3 +732,40 @@ impl QueueSet {
 fn forward(cx: &mut Context, queue: QueueId, request: Request) {
     cx.outbox.send(cx.outbox.owner(queue), Body::Queues(QueuesMail::Request { queue, request }));
 }
+
+/// Deletions that wait for dead letters.
+impl QueueSet {
+    /// Returns whether the deletion of a queue must wait. If so, call it again when
+    /// [`QueueSet::awaits_dead_letters`] has become false.
+    pub(crate) fn must_postpone_deletion(&mut self, id: QueueId) -> bool {
+        self.endings.must_postpone(&self.driver.slots, id)
+    }
+
+    /// Returns whether a postponed deletion still has to wait.
+    pub(crate) fn awaits_dead_letters(&self, id: QueueId) -> bool {
+        self.endings.is_waiting(&self.driver.slots, id)
+    }
+
+    /// Deletes a queue once its dead letters have left, and logs `why` if it has other messages.
+    pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
+        if self.must_postpone_deletion(id) {
+            self.endings.add_temporary(id, why);
+        } else {
+            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
+        }
+    }
+
+    /// Ends a temporary destination's wait for its dead letters, because its name is needed.
+    fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
+        if let Some(why) = self.endings.take_temporary(id) {
+            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);
+        }
+    }
+
+    #[inline]
+    fn resume_temporary_deletions(&mut self, cx: &mut Context) {
+        for id in self.endings.finished_temporaries(&self.driver.slots) {
+            self.complete_temporary_deletion(cx, id);
+        }
+    }
+}

@@ -2,8 +2,7 @@
 //!
 //! Must not know: protocols, shards, where bodies are, or the state inside an owner.
 
-mod backlog;
-
+use crate::backlog::BacklogView;
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
@@ -21,7 +20,7 @@ use crate::inspect::EntryView;
 use crate::lanes::{
     Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, Reclaim, Resolved,
 };
-use crate::limits::OpenWork;
+use crate::limits::{Limit, OpenWork};
 use crate::list::List;
 use crate::marks::Marks;
 use crate::matching::{Contents, Merge, NoContents, supersede};
@@ -452,7 +451,7 @@ impl Queue {
         }
         let mut more = false;
         // Waiting consumers get their messages before any is dropped or superseded.
-        let trims_last = self.has_pending_work && self.may_have_demand();
+        let trims_last = self.has_pending_work && self.backlog_view().may_have_demand();
         let is_due = |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
         if self.has_pending_work
             || is_due(self.entries.timers().next_deadline())
@@ -1131,4 +1130,84 @@ fn run_timers(cx: &mut Context<'_, '_>, relocations: &mut Lazy<Relocations>, wor
         relocations.offer_expired(cx);
     }
     true
+}
+
+/// Limits and expiry, which hold back for waiting consumers.
+impl Queue {
+    #[inline]
+    fn backlog_view(&self) -> BacklogView<'_> {
+        BacklogView {
+            entries: &self.entries,
+            transactions: &self.transactions,
+            paused: self.paused,
+            ready: self.ready(),
+        }
+    }
+
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used.
+    #[inline]
+    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
+        if self.entries.consumers().len() > 0 {
+            self.entries.consumers_mut().set_further(id, further);
+        }
+        self.entries.expect_credit(id, further);
+    }
+
+    /// Returns the limit for which a published message must be rejected, if any. `body_length` is called only for a
+    /// queue that limits the bodies of its ready messages.
+    pub fn refuses_publish(
+        &self,
+        head: &Head,
+        length: u64,
+        body_length: impl FnOnce() -> u64,
+        is_transacted: bool,
+    ) -> Option<Limit> {
+        self.backlog_view().refuses_publish(head, length, body_length, is_transacted)
+    }
+
+    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
+    pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
+        self.backlog_view().free_for_backlog(mean_bytes)
+    }
+
+    /// Applies expiry, last values and limits to what the consumers have left. Returns whether more can be done at once.
+    #[cold]
+    fn trim_backlog(
+        &mut self,
+        mut work: u32,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let demand = self.backlog_view().unserved_demand();
+        if !self.entries.start_deferred_expiry(demand.total(), &mut work, turn) {
+            return true;
+        }
+        // Expired entries leave first, which may bring the queue within its limits.
+        if self.entries.timers().is_due(turn) {
+            return true;
+        }
+        if demand.active > 0 {
+            return false;
+        }
+
+        let ready_before = self.ready();
+        let Queue { entries, marks, relocations, .. } = self;
+        let cx = &mut Context::new(entries, turn, out);
+        let progress = supersede(cx, contents);
+        let has_credit = cx.entries.consumers().credit() > 0;
+        cx.entries.matching_mut().set_passes_values(progress == Progress::Done && has_credit);
+        if progress != Progress::Done {
+            return progress == Progress::OutOfBudget;
+        }
+
+        if relocations.may_drop(cx.entries, demand.blocked)
+            && !relocations.drop_overflow(cx, marks, demand.blocked, &mut work)
+        {
+            return true;
+        }
+
+        // A browser may be waiting for the body of an entry that has just gone.
+        self.browsers.len() > 0 && self.ready() < ready_before
+    }
 }

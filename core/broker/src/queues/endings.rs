@@ -3,10 +3,8 @@
 //! A dead letter stays in its queue until its target has reserved a position. That takes mail to another shard, or a
 //! flush if the target must be created. A deletion does not wait for a target that is full.
 
-use super::QueueSet;
-use crate::context::Context;
+use super::slots::Slots;
 use packhorse_model::{QueueId, Sequence, SortedMap};
-use packhorse_queue::DiscardReason;
 
 #[derive(Debug, Default)]
 pub(super) struct Endings {
@@ -21,53 +19,40 @@ impl Endings {
         self.limits.remove(&id);
         self.temporaries.remove(&id);
     }
-}
 
-impl QueueSet {
-    /// Returns whether the deletion of a queue must wait. If so, call it again when
-    /// [`QueueSet::awaits_dead_letters`] has become false.
-    pub(crate) fn must_postpone_deletion(&mut self, id: QueueId) -> bool {
-        let Some(queue) = self.driver.slots.get(id) else { return false };
-        self.endings.limits.entry(id).or_insert(queue.next_sequence());
+    /// Returns whether the deletion of a queue must wait, and begins the wait if so.
+    pub(super) fn must_postpone(&mut self, slots: &Slots, id: QueueId) -> bool {
+        let Some(queue) = slots.get(id) else { return false };
+        self.limits.entry(id).or_insert(queue.next_sequence());
 
-        let must_wait = self.awaits_dead_letters(id);
+        let must_wait = self.is_waiting(slots, id);
         if !must_wait {
-            self.endings.limits.remove(&id);
+            self.limits.remove(&id);
         }
         must_wait
     }
 
     /// Returns whether a postponed deletion still has to wait.
-    pub(crate) fn awaits_dead_letters(&self, id: QueueId) -> bool {
-        let (Some(queue), Some(limit)) = (self.get(id), self.endings.limits.get(&id)) else { return false };
+    pub(super) fn is_waiting(&self, slots: &Slots, id: QueueId) -> bool {
+        let (Some(queue), Some(limit)) = (slots.get(id), self.limits.get(&id)) else { return false };
         queue.has_dead_letters_below(*limit)
     }
 
-    /// Deletes a queue once its dead letters have left, and logs `why` if it has other messages.
-    pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
-        if self.must_postpone_deletion(id) {
-            self.endings.temporaries.insert(id, why.into());
-        } else {
-            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
-        }
+    pub(super) fn add_temporary(&mut self, id: QueueId, why: &str) {
+        self.temporaries.insert(id, why.into());
     }
 
-    /// Ends a temporary destination's wait for its dead letters, because its name is needed.
-    pub(super) fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
-        if let Some(why) = self.endings.temporaries.remove(&id) {
-            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);
-        }
+    /// Returns the explanation for a temporary destination whose deletion was postponed.
+    pub(super) fn take_temporary(&mut self, id: QueueId) -> Option<String> {
+        self.temporaries.remove(&id)
     }
 
-    /// Deletes the temporary destinations whose dead letters have left.
+    /// Returns the temporary destinations whose dead letters have left.
     #[inline]
-    pub(super) fn resume_temporary_deletions(&mut self, cx: &mut Context) {
-        if self.endings.temporaries.is_empty() {
-            return;
+    pub(super) fn finished_temporaries(&self, slots: &Slots) -> Vec<QueueId> {
+        if self.temporaries.is_empty() {
+            return Vec::new();
         }
-        let done = self.endings.temporaries.keys().copied().filter(|id| !self.awaits_dead_letters(*id));
-        for id in Vec::from_iter(done) {
-            self.complete_temporary_deletion(cx, id);
-        }
+        self.temporaries.keys().copied().filter(|id| !self.is_waiting(slots, *id)).collect()
     }
 }

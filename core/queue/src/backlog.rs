@@ -3,29 +3,25 @@
 //! A burst becomes ready at once, while its delivery takes several turns: it waits for dispatch marks, for bodies, and
 //! for links to renew their credit. So whatever removes ready entries holds back until the consumers have been served.
 
-use super::Queue;
-use crate::consumers::{ConsumerId, Demand, MAX_BLOCKED_CREDIT};
-use crate::context::Context;
-use crate::dispatch::Progress;
-use crate::input::{Effect, Turn};
+use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
+use crate::indexed::IndexedEntries;
 use crate::limits::Limit;
-use crate::matching::{Contents, supersede};
-use alloc::vec::Vec;
+use crate::transactions::Transactions;
 use packhorse_model::Head;
 
-impl Queue {
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used.
-    #[inline]
-    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
-        if self.entries.consumers().len() > 0 {
-            self.entries.consumers_mut().set_further(id, further);
-        }
-        self.entries.expect_credit(id, further);
-    }
+/// Compares a queue's ready messages with what its consumers would take.
+pub(crate) struct BacklogView<'a> {
+    pub(crate) entries: &'a IndexedEntries,
+    pub(crate) transactions: &'a Transactions,
+    pub(crate) paused: bool,
+    /// The number of entries that can be delivered.
+    pub(crate) ready: u64,
+}
 
+impl BacklogView<'_> {
     /// Returns the limit for which a published message must be rejected, if any. `body_length` is called only for a
     /// queue that limits the bodies of its ready messages.
-    pub fn refuses_publish(
+    pub(crate) fn refuses_publish(
         &self,
         head: &Head,
         length: u64,
@@ -51,7 +47,7 @@ impl Queue {
     }
 
     /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready messages.
-    pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
+    pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         let below_limits = self.entries.rejects_by_backlog().then(|| self.entries.backlog_capacity(mean_bytes))?;
         let waiting = self.entries.ready_and_staged().messages;
         Some(below_limits.saturating_add(self.local_demand()).saturating_sub(waiting))
@@ -70,13 +66,13 @@ impl Queue {
     }
 
     /// Returns whether a consumer, here or on another node, may be about to take a ready entry.
-    pub(super) fn may_have_demand(&self) -> bool {
+    pub(crate) fn may_have_demand(&self) -> bool {
         !self.paused && (self.entries.consumers().max_demand() > 0 || self.entries.peer_credit() > 0)
     }
 
     /// Returns the demand for the entries that are still ready after a round of deliveries.
-    fn unserved_demand(&self) -> Demand {
-        if self.paused || self.ready() == 0 {
+    pub(crate) fn unserved_demand(&self) -> Demand {
+        if self.paused || self.ready == 0 {
             return Demand::default();
         }
 
@@ -86,46 +82,5 @@ impl Queue {
             demand.blocked += MAX_BLOCKED_CREDIT;
         }
         demand
-    }
-
-    /// Applies expiry, last values and limits to what the consumers have left. Returns whether more can be done at once.
-    #[cold]
-    pub(super) fn trim_backlog(
-        &mut self,
-        mut work: u32,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let demand = self.unserved_demand();
-        if !self.entries.start_deferred_expiry(demand.total(), &mut work, turn) {
-            return true;
-        }
-        // Expired entries leave first, which may bring the queue within its limits.
-        if self.entries.timers().is_due(turn) {
-            return true;
-        }
-        if demand.active > 0 {
-            return false;
-        }
-
-        let ready_before = self.ready();
-        let Queue { entries, marks, relocations, .. } = self;
-        let cx = &mut Context::new(entries, turn, out);
-        let progress = supersede(cx, contents);
-        let has_credit = cx.entries.consumers().credit() > 0;
-        cx.entries.matching_mut().set_passes_values(progress == Progress::Done && has_credit);
-        if progress != Progress::Done {
-            return progress == Progress::OutOfBudget;
-        }
-
-        if relocations.may_drop(cx.entries, demand.blocked)
-            && !relocations.drop_overflow(cx, marks, demand.blocked, &mut work)
-        {
-            return true;
-        }
-
-        // A browser may be waiting for the body of an entry that has just gone.
-        self.browsers.len() > 0 && self.ready() < ready_before
     }
 }
