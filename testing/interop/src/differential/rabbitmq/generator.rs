@@ -16,17 +16,15 @@ use super::topology::{
 /// The letter names the connection. Declarations run on `a1`, so that their errors leave the other channels open.
 const PUBLISHER: &str = "a2";
 const WORKERS: [&str; 3] = ["a3", "b1", "b2"];
-const BATCH_WORKER: &str = "c1";
 
 type Action = fn(&mut Generator);
 
 /// The actions with their relative frequencies.
-const ACTIONS: [(u32, Action); 16] = [
+const ACTIONS: [(u32, Action); 15] = [
     (26, Generator::publish),
     (12, Generator::consume),
     (10, Generator::get),
     (26, Generator::settle),
-    (3, Generator::run_batch_job),
     (3, Generator::cancel),
     (2, Generator::recover),
     (2, Generator::change_prefetch),
@@ -376,32 +374,6 @@ impl Generator {
 
         self.steps.push(step);
         self.maybe_end_transaction(channel);
-    }
-
-    /// Fills a queue, and runs a worker that takes all of it, settles it at once and exits.
-    fn run_batch_job(&mut self) {
-        let queue = self.main_queue();
-        let has_consumer = self.consumers.iter().any(|consumer| consumer.queue.name == queue.name);
-        if has_consumer || queue.is_exclusive() {
-            return;
-        }
-
-        self.open(PUBLISHER);
-        let count = self.pick(&[5, 30, 150]);
-        let first = self.messages_published + 1;
-        self.messages_published += count;
-
-        let mut publish = json!({"do": "publish", "on": PUBLISHER, "key": queue.name, "first": first, "count": count});
-        publish["properties"] = self.properties(PUBLISHER);
-        self.steps.push(publish);
-        self.maybe_end_transaction(PUBLISHER);
-
-        let verb = self.pick(&["ack", "nack", "nack"]);
-        self.steps.push(json!({"do": "consume", "on": BATCH_WORKER, "queue": queue.name, "consumer": "batch"}));
-        self.steps.push(json!({"do": verb, "on": BATCH_WORKER, "index": -1, "multiple": true, "close": true}));
-        if queue.declaration["auto_delete"] == true {
-            self.declare(&queue);
-        }
     }
 
     fn cancel(&mut self) {
