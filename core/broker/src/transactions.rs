@@ -118,7 +118,6 @@ impl Transactions {
         let home = match &input {
             Input::Discharge { txn, .. }
             | Input::Failed { txn, .. }
-            | Input::OutliveQueues { txn }
             | Input::Gathered { txn, .. }
             | Input::Admitted { txn, .. } => home_of(cx, *txn),
             Input::Xa { .. } | Input::Recover { .. } | Input::Operate { .. } => REGISTRY,

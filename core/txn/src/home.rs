@@ -62,8 +62,6 @@ struct Txn<P> {
     state: State,
     /// Why the transaction cannot commit.
     cause: Option<Cause>,
-    /// See [`Input::OutliveQueues`].
-    outlives_queues: bool,
     parts: Parts,
     /// Total bytes of all parts. Maintained only while the transaction accepts work.
     staged_bytes: u64,
@@ -210,11 +208,6 @@ impl<P> Home<P> {
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
             Input::Work(work) => self.work(work, out),
             Input::Failed { txn, cause } => self.record_failure(txn, cause),
-            Input::OutliveQueues { txn } => {
-                if let Some(txn) = self.txns.get_mut(&txn) {
-                    txn.outlives_queues = true;
-                }
-            }
             Input::WorkDropped { xid } => self.record_dropped_work(xid, turn),
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
             Input::Admitted { txn, granted } => self.admitted(txn, granted, turn, out),
@@ -345,7 +338,7 @@ impl<P> Home<P> {
     /// written.
     fn record_failure(&mut self, id: TxnId, cause: Cause) {
         if let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
-            txn.record_failure(cause);
+            txn.cause.get_or_insert(cause);
         }
     }
 
@@ -492,7 +485,6 @@ impl<P> Txn<P> {
             client,
             state,
             cause: None,
-            outlives_queues: false,
             parts: Parts::new(),
             staged_bytes: 0,
             controls: Vec::new(),
@@ -506,13 +498,6 @@ impl<P> Txn<P> {
             volatile: 0,
             recovered: false,
             decided: None,
-        }
-    }
-
-    fn record_failure(&mut self, cause: Cause) {
-        let is_harmless = cause == Cause::QueueGone && self.outlives_queues;
-        if !is_harmless {
-            self.cause.get_or_insert(cause);
         }
     }
 

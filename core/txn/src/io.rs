@@ -279,11 +279,6 @@ pub enum Input<P> {
         /// The cause to report for the rollback.
         cause: Cause,
     },
-    /// Lets a local transaction commit although queues that it used are deleted. Its work in those ends with them.
-    OutliveQueues {
-        /// The transaction.
-        txn: TxnId,
-    },
     /// Work for a branch was dropped before it got here, so the branch can no longer commit. One that does not exist
     /// is remembered as rolled back, because a later start would begin it without that work.
     WorkDropped {

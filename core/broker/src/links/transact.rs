@@ -90,8 +90,6 @@ pub(crate) enum TxnMark {
     AllFailed(Cause),
     /// Asks for `TxnAnswer::Decided`, which precedes the reply to whoever ends the transaction.
     Watched(TxnHandle),
-    /// See [`Input::OutliveQueues`].
-    OutlivesQueues(TxnHandle),
 }
 
 /// The deliveries of a transaction that has ended. Each must be passed to [`super::Consumer::complete_transacted`].
@@ -272,10 +270,7 @@ impl TxnWork {
             TxnMark::Watched(handle) if let Some((txn, control)) = self.get(handle) => {
                 broker.transactions.watch(broker.cx, txn, control, handle)
             }
-            TxnMark::OutlivesQueues(handle) if let Some((txn, _)) = self.get(handle) => {
-                broker.transactions.submit(broker.cx, broker.queues, Input::OutliveQueues { txn })
-            }
-            TxnMark::Watched(_) | TxnMark::OutlivesQueues(_) => {}
+            TxnMark::Watched(_) => {}
         }
     }
 

@@ -74,7 +74,7 @@ impl<P> Home<P> {
             }
             Gathered::Gone => {
                 txn.parts.remove(&queue);
-                txn.record_failure(Cause::QueueGone);
+                txn.cause.get_or_insert(Cause::QueueGone);
             }
         }
         self.gathered_all(id, turn, out);

@@ -29,7 +29,7 @@ const INTENDED: &[Intended] = &[
     avoided("`x-max-priority` above 9"),
     avoided("One commit has several priorities, and a consumer waits"),
     avoided("A commit exceeds the limit of a `reject-publish` queue"),
-    avoided("A transaction has published to a quorum queue that is then deleted"),
+    avoided("A transaction has published to a queue that is then deleted"),
     avoided("A burst reaches a full quorum queue with `reject-publish`"),
     avoided("A message is requeued into a full classic queue with `drop-head`"),
     avoided("Consumers of equal priority compete"),

@@ -5,7 +5,7 @@ use super::declare::Declarer;
 use super::publisher::Publisher;
 use super::shared::{Shared, Wait};
 use super::{CHANNEL_ERROR, NOT_IMPLEMENTED, PRECONDITION_FAILED, Stop, refuse};
-use crate::links::{Asker, Broker, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
+use crate::links::{Asker, Broker, RETURN_SEEN, TxnRequest, TxnResponse};
 use crate::mail::{Answer, CloseReason, LinkRef, TxnHandle};
 use crate::session::{LinkEnd, LinkPart, Part};
 use packhorse_amqp091::{Frame, Method};
@@ -191,8 +191,6 @@ impl Channel {
         match response {
             _ if self.state != State::Open => {}
             TxnResponse::Begun(_, handle) => {
-                // A publisher cannot know the queues of an exchange, and other clients may delete them at any time.
-                shared.session.txns.mark_txn(broker, TxnMark::OutlivesQueues(handle));
                 self.txn = Some(handle);
                 shared.wait = None;
             }

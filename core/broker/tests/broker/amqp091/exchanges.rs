@@ -111,7 +111,7 @@ fn a_stomp_subscription_is_bound_while_it_lasts() {
 }
 
 #[test]
-fn a_transaction_commits_its_other_copies_although_one_queue_is_deleted() {
+fn a_commit_fails_if_one_of_its_queues_was_deleted() {
     for body in ["x", "2000000"] {
         each(|world| {
             let mut c = Rabbit::connect(world);
@@ -119,10 +119,9 @@ fn a_transaction_commits_its_other_copies_although_one_queue_is_deleted() {
             c.expect(world, &format!("transacted; send amq.fanout - {body}"), "");
 
             Rabbit::connect(world).expect(world, "delete gone", "");
-            c.expect(world, "commit", "");
+            c.expect(world, "commit", "406");
 
-            world.crash(1);
-            Rabbit::connect(world).drain(world, "kept", body);
+            Rabbit::connect(world).drain(world, "kept", "");
         });
     }
 }

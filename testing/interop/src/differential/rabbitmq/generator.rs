@@ -480,6 +480,13 @@ impl Generator {
     }
 
     fn delete_queue(&mut self) {
+        // An open transaction with messages for the queue would meet an intended difference.
+        for (name, channel) in &self.channels {
+            if channel.is_transacted {
+                self.steps.push(json!({"do": "commit", "on": name}));
+            }
+        }
+
         let queue = self.any_queue();
         let mut step = json!({"do": "delete", "on": "a1", "queue": queue.name});
         if !queue.is_quorum() {
