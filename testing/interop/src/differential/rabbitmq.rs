@@ -30,6 +30,7 @@ const INTENDED: &[Intended] = &[
     avoided("One commit has several priorities, and a consumer waits"),
     avoided("A commit exceeds the limit of a `reject-publish` queue"),
     avoided("A transaction has published to a queue that is then deleted"),
+    avoided("A mandatory message in a transaction has no route"),
     avoided("A burst reaches a full quorum queue with `reject-publish`"),
     avoided("A message is requeued into a full classic queue with `drop-head`"),
     avoided("Consumers of equal priority compete"),

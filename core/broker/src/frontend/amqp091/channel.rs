@@ -154,7 +154,6 @@ impl Channel {
                     return refuse(PRECONDITION_FAILED, "channel is not transactional");
                 };
                 let (fail, asker) = (method == Method::TxRollback, |tag| Asker { link: self.link, tag });
-                self.publisher.end_transaction(shared, !fail);
                 self.consumers.end_transaction(broker, shared, (!fail).then_some(handle));
                 shared.session.txns.transact(
                     broker,

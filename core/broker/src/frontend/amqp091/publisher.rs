@@ -21,8 +21,6 @@ const MAX_BODY_BYTES: u64 = 128 << 20;
 const TURN_BYTES: usize = 8 << 20;
 /// A channel keeps no larger buffer between messages.
 const KEPT_BYTES: usize = 256 << 10;
-/// A transaction's returns wait for its commit while they are no larger than this.
-const MAX_DEFERRED_BYTES: usize = 256 << 10;
 
 /// What becomes of a body.
 enum Fate {
@@ -69,19 +67,12 @@ pub(super) struct Publisher {
     key: String,
     /// The stored form of the arriving message as far as it is not in a file, or the frames of its return.
     content: Vec<u8>,
-    /// The frames of the returns that wait for the commit.
-    deferred_returns: Vec<u8>,
     /// The messages since `confirm.select`, how many of them are answered, and the latest of those.
     published: u64,
     answered: u64,
     highest: u64,
     /// The latest mandatory message that went to a single queue.
     last_required: u64,
-}
-
-fn write_returns(shared: &mut Shared, frames: Vec<u8>) {
-    shared.excess_bytes += frames.len();
-    shared.output.next_frame().extend(frames);
 }
 
 impl Publisher {
@@ -110,14 +101,6 @@ impl Publisher {
 
     pub(super) fn shrink(&mut self) {
         self.content.shrink_to_fit();
-    }
-
-    /// Sends the returns of a transaction that commits, and drops those of one that rolls back.
-    pub(super) fn end_transaction(&mut self, shared: &mut Shared, commits: bool) {
-        let returns = std::mem::take(&mut self.deferred_returns);
-        if commits && !returns.is_empty() {
-            write_returns(shared, returns);
-        }
     }
 
     pub(super) fn begin(
@@ -283,10 +266,8 @@ impl Publisher {
             }
             Fate::Uploaded => Ok(Body::Uploaded),
             Fate::Returned => {
-                self.deferred_returns.append(&mut self.content);
-                if txn.is_none() || self.deferred_returns.len() > MAX_DEFERRED_BYTES {
-                    write_returns(shared, std::mem::take(&mut self.deferred_returns));
-                }
+                shared.excess_bytes += self.content.len();
+                shared.output.next_frame().append(&mut self.content);
                 Ok(Body::Small(Payload::Slice(&[])))
             }
             Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
@@ -331,9 +312,6 @@ impl Publisher {
             Ok(reader) => reader,
             Err(error) => return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn),
         };
-
-        // Returns keep their order.
-        write_returns(shared, std::mem::take(&mut self.deferred_returns));
 
         let link = self.relay.as_ref().expect("the message has begun").producer_state().link;
         let frames = LargeReturn::new(link, std::mem::take(&mut self.content), reader, length);

@@ -156,12 +156,11 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
 }
 
 #[test]
-fn a_transaction_returns_messages_without_a_queue_only_when_it_commits() {
+fn a_transaction_returns_messages_without_a_queue_while_it_can_still_roll_back() {
     each(|world| {
         let mut c = Rabbit::connect(world);
-        c.expect(world, "transacted; send - absent a +mandatory", "");
-        c.expect(world, "rollback; send - absent b c +mandatory", "");
-        c.expect(world, "commit", "returned:b returned:c");
+        c.expect(world, "transacted; send - absent a +mandatory", "returned:a");
+        c.expect(world, "rollback; send - absent b c +mandatory", "returned:b returned:c");
         c.expect(world, "commit", "");
     });
 }

@@ -232,6 +232,11 @@ impl Generator {
         }
 
         self.maybe_set(&mut step, "mandatory", 30);
+        if self.channels[channel].is_transacted {
+            // The time of its return is an intended difference.
+            step["mandatory"] = false.into();
+        }
+
         if self.chance(20) {
             step["size"] = self.pick(&[10, 60, 300]).into();
         }
