@@ -34,6 +34,7 @@ struct Consumer {
     channel: i64,
     prefetch: u32,
     confirms: bool,
+    browses: bool,
     is_asking: bool,
     last_number: u32,
     /// The broker's number for each delivery.
@@ -137,7 +138,9 @@ impl Core {
         it.arriving.2.extend(bytes);
         if is_last {
             (it.last_number, it.is_asking) = (it.last_number + 1, false);
-            let mut delivery = Delivery::with_body(it.link, it.last_number, it.arriving.1 as u32 - 1, &it.arriving.2);
+            // The count includes this delivery, except for a browser.
+            let earlier_deliveries = it.arriving.1 as u32 - u32::from(!it.browses);
+            let mut delivery = Delivery::with_body(it.link, it.last_number, earlier_deliveries, &it.arriving.2);
             delivery.settled = it.channel == PRE_ACKNOWLEDGED;
             it.unacknowledged.extend((!delivery.settled).then_some((delivery.number, it.arriving.0)));
             self.events.push_back(Event::Delivered(delivery));
@@ -334,7 +337,14 @@ impl Connection for Core {
         );
         self.consumers.insert(
             id,
-            Consumer { link, channel, prefetch: receiver.credit, confirms: receiver.confirms, ..Consumer::default() },
+            Consumer {
+                link,
+                channel,
+                prefetch: receiver.credit,
+                confirms: receiver.confirms,
+                browses: receiver.browses,
+                ..Consumer::default()
+            },
         );
         Ok(())
     }
