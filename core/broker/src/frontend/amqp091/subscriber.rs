@@ -198,7 +198,7 @@ impl Writer<'_> {
     fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
         let (terms, about) = (&mut *self.terms, &delivery.message);
         let deliveries = if terms.shows_count { about.deliveries } else { 0 };
-        let history = stomp::Delivery { head: &about.head, deliveries, overlay: None };
+        let history = stomp::Delivery { head: &about.head, deliveries, overlay: about.overlay.as_deref() };
         let message = match stored {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
