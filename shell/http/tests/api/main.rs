@@ -418,7 +418,7 @@ fn the_document_describes_what_is_served() {
             asked += 1;
         }
     }
-    assert_eq!(asked, 47, "operations");
+    assert_eq!(asked, 48, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
     assert_eq!(given, properties(&document, &document["components"]["schemas"]["Problem"]));
